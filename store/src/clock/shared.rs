@@ -121,6 +121,8 @@ pub struct SharedTime {
     peers: BTreeMap<NodeId, Peer>,
     /// The clocks that messages of the peers have carried.
     told: BTreeMap<NodeId, Sample>,
+    /// When each peer's first slow answer arrived, while this node did not know the time.
+    slow_since_ms: BTreeMap<NodeId, u64>,
     /// Whether the time began with this node's clock, because no node had told another one.
     guessed: bool,
     follows_jumps: bool,
@@ -177,6 +179,7 @@ impl SharedTime {
             agreed: None,
             peers: BTreeMap::new(),
             told: BTreeMap::new(),
+            slow_since_ms: BTreeMap::new(),
             guessed: false,
             follows_jumps: false,
         }
@@ -276,9 +279,13 @@ impl SharedTime {
 
     /// Notes the answer of a peer to a question that was sent at `asked_ms`.
     pub fn note(&mut self, node: NodeId, asked_ms: u64, steady_ms: u64, reading: Reading) {
-        let Some(peer) = self.peers.get_mut(&node) else { return };
         // The answer was written at some time between the question and now.
         let error_ms = steady_ms.saturating_sub(asked_ms).div_ceil(2);
+        if !self.known && error_ms > self.drift_ms / 2 && !self.stays_slow(node, asked_ms, steady_ms) {
+            return;
+        }
+
+        let Some(peer) = self.peers.get_mut(&node) else { return };
         let written_ms = steady_ms.saturating_sub(error_ms);
         let mut sample = Sample {
             heard_ms: steady_ms,
@@ -297,6 +304,16 @@ impl SharedTime {
             sample = Sample { heard_ms: steady_ms, ..before };
         }
         *peer = Peer::Heard(sample);
+    }
+
+    /// Notes a slow answer, and returns whether its question was sent just after another slow answer had arrived.
+    /// Then the link is slow, and no better answer will come. Otherwise the peer may only have been paused.
+    fn stays_slow(&mut self, node: NodeId, asked_ms: u64, steady_ms: u64) -> bool {
+        let since_ms = self.slow_since_ms.entry(node).or_insert(steady_ms);
+        if asked_ms > *since_ms + ANSWERS_MS {
+            *since_ms = steady_ms;
+        }
+        asked_ms >= *since_ms
     }
 
     /// Notes the clock that a message of a peer carried. It counts only if the peer's build does not
@@ -356,7 +373,7 @@ impl SharedTime {
         let near = self.agreed.map_or(self.ahead, Interval::middle);
         if !self.known {
             if !times.is_empty() {
-                self.take_over(most_common(&times, near).1.middle(), wall);
+                self.take_over(most_common(&times, near).1, wall);
             } else if self.agreed.is_some() {
                 self.guessed = heard.is_empty() && nodes > 1;
                 self.begin(&heard, majority, wall, steady_ms);
@@ -378,7 +395,7 @@ impl SharedTime {
         if common.overlaps(own) {
             self.dispute = None;
         } else if most > with_own || self.agreed.is_some() {
-            self.take_over(common.middle(), wall);
+            self.take_over(common, wall);
         } else {
             self.dispute = Some(self.fault(common.distance(self.ahead)));
         }
@@ -395,8 +412,9 @@ impl SharedTime {
     }
 
     /// Takes over the time of the peers. A wall clock that agrees with it is more exact.
-    fn take_over(&mut self, time: i64, wall: i64) {
-        self.ahead = if time.abs_diff(wall) <= self.drift_ms / 2 { wall } else { time };
+    fn take_over(&mut self, time: Interval, wall: i64) {
+        let agrees = time.distance(wall) == 0 || time.middle().abs_diff(wall) <= self.drift_ms / 2;
+        self.ahead = if agrees { wall } else { time.middle() };
         self.known = true;
         self.dispute = None;
     }
@@ -506,6 +524,25 @@ mod tests {
             ((START_MS + self.now_ms).saturating_add_signed(node.wrong_ms), node.begun_ms + self.now_ms)
         }
 
+        /// Lets node 0 ask node 1 every 50 ms, and hear the first `count` answers. `delays` gives the time of the question and of the answer.
+        fn ask_slowly(&mut self, count: u64, delays: impl Fn(u64) -> (u64, u64)) {
+            let first_ms = self.now_ms;
+            for number in 0..count {
+                let (there_ms, back_ms) = delays(number * 50);
+                self.now_ms = first_ms + number * 50;
+                let (_, asked_ms) = self.clocks(0);
+
+                self.now_ms += there_ms;
+                let (wall_ms, steady_ms) = self.clocks(1);
+                let reading = self.nodes[1].time.reading(wall_ms, steady_ms);
+
+                self.now_ms += back_ms;
+                let (wall_ms, steady_ms) = self.clocks(0);
+                self.nodes[0].time.note(NodeId(1), asked_ms, steady_ms, reading);
+                self.nodes[0].time.compare(wall_ms, steady_ms);
+            }
+        }
+
         fn pass(&mut self, seconds: u64) {
             for _ in 0..seconds {
                 self.now_ms += 1000;
@@ -570,6 +607,42 @@ mod tests {
             cluster.pass(1);
             assert_eq!((cluster.standing(2), cluster.ahead(2)), (Standing::Confirmed, 0));
             assert_eq!(cluster.ahead(0), 0);
+        }
+    }
+
+    /// Returns a cluster whose node 0 has just started with this error of its wall clock.
+    fn restarted(wrong_ms: i64) -> Cluster {
+        let mut cluster = Cluster::start(&[0, 0, 0]);
+        cluster.pass(5);
+        cluster.nodes[0].wrong_ms = wrong_ms;
+        cluster.restart(0);
+        cluster
+    }
+
+    #[test]
+    fn a_node_that_starts_does_not_take_the_time_from_answers_that_a_pause_has_delayed() {
+        for wrong_ms in [0, 1000, HOUR_MS] {
+            let mut cluster = restarted(wrong_ms);
+
+            // Twice, the peer is paused for 3 s, answers the waiting questions at once, and is cut off.
+            for _ in 0..2 {
+                cluster.ask_slowly(20, |asked_ms| (3000 - asked_ms, 0));
+                assert_eq!(cluster.standing(0), Standing::Silent);
+                cluster.now_ms += 10_000;
+            }
+
+            cluster.pass(1);
+            assert_eq!((cluster.standing(0), cluster.ahead(0)), (Standing::Confirmed, 0));
+        }
+    }
+
+    #[test]
+    fn a_node_that_starts_behind_a_slow_link_learns_the_time() {
+        // A right wall clock is more exact than an answer whose delay is all in one direction.
+        for (wrong_ms, delays) in [(HOUR_MS, (1000, 1000)), (0, (2000, 0)), (0, (0, 2000))] {
+            let mut cluster = restarted(wrong_ms);
+            cluster.ask_slowly(41, |_| delays);
+            assert_eq!((cluster.standing(0), cluster.ahead(0)), (Standing::Confirmed, 0), "{delays:?}");
         }
     }
 
