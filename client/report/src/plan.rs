@@ -254,6 +254,19 @@ impl Plan {
         self.members.iter().filter(|member| !member.reachable).map(|member| member.node).collect()
     }
 
+    /// Says how many replicas must take part, and why.
+    fn needs(&self) -> String {
+        let all = self.members.len();
+        let remaining = self.members.iter().filter(|member| !self.without.contains(&member.node)).count();
+        if self.from == Mode::Strong {
+            format!("needs {} of {all} replicas (any quorum)", self.needed)
+        } else if (all / 2 + 1..self.needed).contains(&remaining) {
+            format!("needs {remaining} of {all} replicas (all but {})", nodes(&self.without))
+        } else {
+            format!("needs {} of {all} replicas (enough to have every acknowledged write)", self.needed)
+        }
+    }
+
     /// The plan as tables and lines.
     #[must_use]
     pub fn render(&self) -> String {
@@ -276,8 +289,7 @@ impl Plan {
         let mut text =
             format!("plan: {} from {} (epoch {}) to {}\n\n", self.namespace, self.from, self.epoch, self.to);
         text += &table(&[">NODE", "STATE", ">KEYS", "DIGEST", "LACKS WRITES OF", ">BEHIND", writes], rows);
-        let of = if strong { "any quorum" } else { "enough to have every acknowledged write" };
-        text += &format!("\nneeds {} of {} replicas ({of})\n", self.needed, self.members.len());
+        text += &format!("\n{}\n", self.needs());
         text += &format!("writes in flight: {}\n", count(self.in_flight));
         if let Some(estimate) = &self.estimate {
             text += &format!(
@@ -491,6 +503,18 @@ mod tests {
         let text = plan.render();
         assert!(text.contains("nothing prevents the switch") && text.ends_with("nothing was changed\n"), "{text}");
         assert_eq!(plan.estimate.unwrap().gathering_ms, 40);
+    }
+
+    #[test]
+    fn a_replica_that_is_left_out_is_not_needed() {
+        for (copies, without, needs) in [
+            (1, &[][..], "needs 3 of 3 replicas (enough to have every acknowledged write)"),
+            (1, &[3], "needs 2 of 3 replicas (all but node 3)"),
+            (2, &[3], "needs 2 of 3 replicas (enough to have every acknowledged write)"),
+        ] {
+            let text = eventual(copies, &[], without).render();
+            assert!(text.contains(needs), "{text}");
+        }
     }
 
     #[test]
