@@ -90,7 +90,22 @@ pub(crate) async fn run(command: Command, globals: &Globals, printer: Printer) -
         // The command keeps its own result.
         say(format!("the session file was not updated, so the next command may read older data: {failure}"));
     }
-    done
+    done.map_err(|failure| with_advice(failure, globals))
+}
+
+/// Adds the next step to a failure that the global options have caused.
+fn with_advice(mut failure: Failure, globals: &Globals) -> Failure {
+    let advice = match failure.code {
+        "token_not_covered" if globals.session.is_some() => {
+            "Try again when the other replicas are in reach, or add --no-session to accept older data"
+        }
+        "unreachable" if !globals.only_nodes.is_empty() => {
+            "--only-nodes must name a running node with a replica; `duet ns list` shows the replicas"
+        }
+        _ => return failure,
+    };
+    failure.message = format!("{}. {advice}", failure.message);
+    failure
 }
 
 pub(crate) async fn with_cluster(

@@ -152,6 +152,13 @@ fn a_session_outlives_its_command() -> Result<()> {
     let behind = shell.run(&get)?;
     let said = String::from_utf8_lossy(&behind.stdout);
     ensure!(behind.status.code() == Some(1) && said.contains("token_not_covered"), "{behind:?}");
+    ensure!(said.contains("add --no-session"), "{behind:?}");
+    let elsewhere = shell.run(&["--only-nodes", "3", "--timeout", "2s", "get", "carts", "k"])?;
+    let said = String::from_utf8_lossy(&elsewhere.stderr);
+    ensure!(
+        elsewhere.status.code() == Some(3) && said.contains("`duet ns list` shows the replicas"),
+        "{elsewhere:?}"
+    );
     shell.cluster.revive(1)?;
     let found = shell.run(&["--session", &file, "get", "carts", "k"])?;
     ensure!(found.stdout == b"an apple\n", "{found:?}");
