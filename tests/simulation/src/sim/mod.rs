@@ -175,7 +175,11 @@ impl fmt::Display for Finding {
 fn simulate<T>(seed: u64, run: impl Future<Output = Result<T, String>>) -> Result<T, Finding> {
     log::start();
     let finding = |what| Finding { seed, what };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    // tokio draws the first branch of a `select!`, and the order in which a `watch` channel wakes its receivers.
+    #[cfg(tokio_unstable)]
+    runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
+    let runtime = runtime.enable_time().start_paused(true).build();
     let runtime = runtime.map_err(|error| finding(format!("no runtime: {error}")))?;
     let result = runtime.block_on(run);
     drop(runtime);
@@ -185,4 +189,25 @@ fn simulate<T>(seed: u64, run: impl Future<Output = Result<T, String>>) -> Resul
 /// Combines the number of packets and a text into a fingerprint.
 fn fingerprint(packets: u64, told: &str) -> u64 {
     told.bytes().fold(packets, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
+}
+
+#[test]
+fn the_seed_decides_in_which_order_tokio_wakes_tasks() {
+    let order = |seed| {
+        let run = simulate(seed, async {
+            let changed = tokio::sync::watch::Sender::new(());
+            let mut tasks = tokio::task::JoinSet::new();
+            for number in 0..20 {
+                let mut changes = changed.subscribe();
+                tasks.spawn(async move { changes.changed().await.map(|()| number).ok() });
+            }
+            // Simulated time passes only when all tasks wait.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            changed.send_replace(());
+            Ok(tasks.join_all().await)
+        });
+        run.unwrap_or_else(|finding| panic!("{finding}"))
+    };
+    assert_eq!(order(1), order(1), "if you set RUSTFLAGS, add `--cfg tokio_unstable`");
+    assert_ne!(order(1), order(2));
 }
