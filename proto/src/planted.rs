@@ -26,6 +26,8 @@ pub enum WayInBug {
     BackupsReadLocally,
     /// Reads a backup from a member that has missed a switch.
     BackupsOfAnyEpoch,
+    /// Reads an export from such a member.
+    ExportsOfAnyEpoch,
     /// Saves a snapshot from any node that answers, and calls it complete.
     SavesFromAnyNode,
     /// Reads settings, changes them in the client, and writes them back.

@@ -2,7 +2,6 @@
 //! namespaces.
 
 use std::{
-    collections::BTreeSet,
     fs,
     io::Write,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
@@ -20,7 +19,7 @@ use duet_cli_common::{
 use duet_client::{Client, ClientError, DefaultQuota, EachNode, Namespace};
 use duet_proto::{
     Admin, ClusterName, Error, Freshness, Mode, NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy,
-    NodeId, Phase, Response, Retention, Role, SwitchInfo, WayInBug,
+    NodeId, Phase, Response, Retention, Role, WayInBug,
 };
 use duet_report::text::some_of;
 use duet_routing::Routed;
@@ -31,7 +30,8 @@ use tokio::time::timeout;
 use super::{
     continuity::revision,
     export::{Exported, KEEP_TTLS, early_expiries, export_file},
-    snapshot::{current_among, current_node, missing_late_writes, unexpected},
+    snapshot::{current_among, current_node, unexpected},
+    switches::LateWritesCheck,
 };
 use crate::args::{Backup, Export, ExportFormat};
 
@@ -224,12 +224,16 @@ async fn keep(
         local: args.local || WayInBug::BackupsReadLocally.is_planted(),
     };
     create_private(&export.file)?;
-    let before = switches(client, args, info).await?;
+    let of_namespace = |error| Failure::from(error).context(&info.name);
+    let check = match args.local || WayInBug::SavesFromAnyNode.is_planted() {
+        true => None,
+        false => Some(LateWritesCheck::begin(client, info).await.map_err(of_namespace)?),
+    };
     let (done, mut incomplete) =
         export_records(client, &export, info, current).await.map_err(|failure| failure.context(&info.name))?;
-    let after = if before.is_some() { switches(client, args, info).await? } else { None };
-    let apart = left_out(info.mode, before, after);
-    if let Some(doubt) = missing_late_writes(&info.name, &apart, info.copies).filter(|_| !incomplete) {
+    if let Some(check) = check.filter(|_| !incomplete)
+        && let Some(doubt) = check.end().await.map_err(of_namespace)?
+    {
         say(format!("warning: {doubt}"));
         incomplete = true;
     }
@@ -266,30 +270,6 @@ async fn keep(
         incomplete,
         early_expiries: done.has_early_expiries,
     })
-}
-
-/// Returns the switches of a namespace, unless the user has accepted gaps or may not see them.
-async fn switches(client: &Client, args: &Backup, info: &NamespaceInfo) -> Result<Option<SwitchInfo>, Failure> {
-    if args.local || WayInBug::SavesFromAnyNode.is_planted() {
-        return Ok(None);
-    }
-    let switches = async { client.admin().switch(info.name.as_str()).await.map(Some) };
-    setting(args, &info.name, "check for late writes", switches).await
-}
-
-/// Returns the replicas whose late writes an export may lack. It has read between two moments, as is right for `mode`.
-fn left_out(mode: Mode, before: Option<SwitchInfo>, after: Option<SwitchInfo>) -> Vec<NodeId> {
-    let Some((before, after)) = before.zip(after) else { return Vec::new() };
-    // The quorum of an eventual read counts such replicas.
-    let epoch = before.namespace.epoch;
-    if mode == Mode::Eventual && before.namespace.mode == mode && after.namespace.epoch == epoch {
-        return Vec::new();
-    }
-    let mut apart = BTreeSet::from_iter(before.owed.iter().map(|(node, _)| *node));
-    apart.extend(
-        after.history.iter().filter(|past| past.epoch >= epoch && !past.aborted).flat_map(|past| &past.apart),
-    );
-    Vec::from_iter(apart)
 }
 
 /// Writes the records of a namespace. Also returns whether they are incomplete, unless the user has accepted that.

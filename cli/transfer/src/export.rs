@@ -12,9 +12,10 @@ use duet_cli_common::{
     failure::{Failure, about},
     output::{Printer, counted, say, size},
 };
-use duet_client::{Client, Element, Namespace};
-use duet_proto::NamespaceName;
+use duet_client::{Client, ClientError, Element, Namespace};
+use duet_proto::{Epoch, Mode, NamespaceName, SwitchInfo, WayInBug};
 use duet_report::text::{Text, escape, shorten, some_of, unescape};
+use duet_routing::Routed;
 use flate2::{Compression, write::GzEncoder};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -22,6 +23,7 @@ use tokio::time::Instant;
 use super::{
     import::{RECORD_MAX, bar},
     records::{Name, Record, Records},
+    switches::{self, NEEDS_GRANT, missing_late_writes, owed},
 };
 use crate::args::{Export, ExportFormat};
 
@@ -122,10 +124,23 @@ pub(crate) struct Exported {
 
 /// Runs `duet export`.
 pub async fn run(client: &Client, args: &Export, printer: Printer) -> Result<(), Failure> {
-    let done = match export_file(open(client, &args.namespace, args.local)?, args).await {
+    let namespace = open(client, &args.namespace, args.local)?;
+    let catalog = match args.local || WayInBug::ExportsOfAnyEpoch.is_planted() {
+        true => None,
+        false => Some(switches::current(client, &args.namespace).await),
+    };
+    if let Some(Ok(switches)) = &catalog {
+        // A member that is cut off may still serve an eventual epoch that has ended.
+        namespace.routing().learn(&switches.namespace);
+    }
+
+    let done = match export_file(namespace.clone(), args).await {
         Err(failure) if failure.code == READER_LEFT => return Ok(()),
         done => done?,
     };
+    if let Some(gap) = catalog.and_then(|catalog| gap(&namespace, catalog)) {
+        say(format!("warning: {gap}"));
+    }
     if done.has_early_expiries {
         let doubt = early_expiries(&[&args.namespace]);
         return Err(Failure::incomplete(format!("all records are written, but {doubt}; {KEEP_TTLS}")));
@@ -136,6 +151,25 @@ pub async fn run(client: &Client, args: &Export, printer: Printer) -> Result<(),
         return Ok(());
     }
     printer.answer(&done, || text)
+}
+
+/// Returns the reason why an export may lack more than the latest writes, by the answer of the catalog.
+fn gap(namespace: &Namespace, catalog: Result<SwitchInfo, ClientError>) -> Option<String> {
+    let name = namespace.name();
+    match catalog {
+        Ok(switches) => missing_late_writes(name, &Vec::from_iter(owed(&switches)), switches.namespace.copies),
+        // A cluster of this level cannot switch.
+        Err(error) if error.needs_upgrade() => None,
+        // Nodes of 0.3.0 can refuse the question. A strong namespace in its first epoch has never switched.
+        Err(error) if error.is_denied() => {
+            let routing = namespace.routing();
+            let has_no_gap = routing.mode() == Some(Mode::Strong) && routing.epoch() == Epoch::FIRST;
+            (!has_no_gap).then(|| format!("{name} may lack late writes; {NEEDS_GRANT}"))
+        }
+        Err(_) => {
+            Some(format!("no node has reached a majority, so the export may lack writes to {name} on other nodes"))
+        }
+    }
 }
 
 /// Explains [`Exported::has_early_expiries`].

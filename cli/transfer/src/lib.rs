@@ -6,8 +6,8 @@
 //!   rewind             ◄── a file   ◄── the history            changes, through the client library
 //! ```
 //!
-//! `records` reads a namespace for an export. `continuity` keeps clients away during a restore, and lets revisions go on
-//! rising. The format of a snapshot is in `duet-snapshot`.
+//! `records` reads a namespace for an export, and `switches` tells what a switch has left out of it. `continuity` keeps clients
+//! away during a restore, and lets revisions go on rising. The format of a snapshot is in `duet-snapshot`.
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
@@ -20,3 +20,4 @@ pub mod records;
 pub mod restore;
 pub mod rewind;
 pub mod snapshot;
+mod switches;

@@ -224,7 +224,11 @@ impl ClientContext {
                 Ok(())
             }
             AdminNeed::SomeGrant | AdminNeed::Cluster => Err(unauthorized()),
-            AdminNeed::Any(name) => {
+            AdminNeed::Access(name) if !gate.has_planted(Planted::SwitchesNeedGrants) => {
+                let decide = |access: &NamespaceAccess| if access.is_open { Ok(()) } else { access.administer(None) };
+                decide(&*self.latest(name, deadline, |access| decide(access).is_ok()).await?)
+            }
+            AdminNeed::Access(name) | AdminNeed::Any(name) => {
                 self.latest(name, deadline, |access| access.administer(None).is_ok()).await?.administer(None)
             }
             AdminNeed::Keys(name, range) => {

@@ -131,6 +131,8 @@ pub(crate) enum AdminNeed<'a> {
     Nothing,
     /// A client with a grant, or any client of a closed cluster. The answer has only what it may see.
     SomeGrant,
+    /// Every client of an open namespace, and a client with any right in a closed one.
+    Access(&'a NamespaceName),
     /// A client with any right in the namespace.
     Any(&'a NamespaceName),
     /// An administrator of these keys.
@@ -165,8 +167,9 @@ pub(crate) fn of_admin(admin: &Admin) -> AdminNeed<'_> {
         | Admin::ListUngranted { name: None } => AdminNeed::Cluster,
         Admin::ShowRights { .. } | Admin::NoteBackup { .. } => AdminNeed::Nothing,
         Admin::ListNamespaces => AdminNeed::SomeGrant,
+        // A reader must be able to learn that late writes are missing.
+        Admin::ShowSwitch { name } => AdminNeed::Access(name),
         Admin::ShowNamespace { name }
-        | Admin::ShowSwitch { name }
         | Admin::ShowHistory { name }
         | Admin::ShowPlacement { name }
         | Admin::ShowSafeguards { name }

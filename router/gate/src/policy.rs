@@ -67,4 +67,6 @@ pub enum Planted {
     NoWriteWindow,
     /// Derives the session of an idempotency key before the node has the secret of the cluster.
     KeysWithoutSecret,
+    /// Shows the switches of an open namespace only to a client with a grant, as 0.3.0 does.
+    SwitchesNeedGrants,
 }

@@ -25,6 +25,7 @@ mod eventual;
 mod everyday_commands;
 mod http;
 mod kubernetes;
+mod late_writes;
 mod packaging;
 mod partitions;
 mod placement;

@@ -23,7 +23,7 @@ use duet_routing::Routed;
 use duet_snapshot::Frame;
 use serde::Serialize;
 
-pub(crate) use self::sources::{current_among, current_node, missing_late_writes};
+pub(crate) use self::sources::{current_among, current_node, first_answer};
 pub use self::{
     files::Input,
     reservation::Reservation,

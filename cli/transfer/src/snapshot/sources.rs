@@ -16,6 +16,7 @@ use duet_routing::Routed;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::{Source, ask, unexpected};
+use crate::switches::missing_late_writes;
 
 /// After so many failures, a node gets no questions that only help to choose.
 const FAILURES: u32 = 3;
@@ -28,11 +29,18 @@ pub(crate) async fn current_node(client: &Client) -> Result<NodeId, ClientError>
 
 /// Returns the first of these nodes that proves to be current.
 pub(crate) async fn current_among(client: &Client, nodes: &[NodeId]) -> Result<NodeId, ClientError> {
-    let mut answers = FuturesUnordered::from_iter(nodes.iter().map(|node| confirm(client, *node)));
+    first_answer(nodes.iter().map(|node| confirm(client, *node))).await
+}
+
+/// Sends requests at the same time, and returns the first answer that is no error.
+pub(crate) async fn first_answer<T>(
+    requests: impl IntoIterator<Item = impl Future<Output = Result<T, ClientError>>>,
+) -> Result<T, ClientError> {
+    let mut answers = FuturesUnordered::from_iter(requests);
     let mut errors = Vec::new();
     while let Some(answer) = answers.next().await {
         match answer {
-            Ok(node) => return Ok(node),
+            Ok(answer) => return Ok(answer),
             Err(error) => errors.push(error),
         }
     }
@@ -51,14 +59,10 @@ pub(super) fn most_telling(errors: Vec<ClientError>) -> ClientError {
 /// Names the members whose acknowledged writes a saved namespace may lack. With two copies, each write of one missing member is
 /// also on a covered one.
 pub(super) fn missing_writes(saved: &SavedNamespace, copies: u32) -> Option<String> {
-    let lacks_writes = saved.mode == Mode::Eventual && saved.may_lack.len() >= copies.max(1) as usize;
+    // A strong capture without a quorum covers no member, and the user has accepted that.
+    let is_local = saved.mode == Mode::Strong && saved.covers.is_empty();
+    let lacks_writes = !is_local && saved.may_lack.len() >= copies.max(1) as usize;
     lacks_writes.then(|| format!("{} may lack writes of {}", saved.name, nodes(&saved.may_lack)))
-}
-
-/// Says so if the replicas that a switch has left out may be the only ones with an acknowledged write.
-pub(crate) fn missing_late_writes(name: &NamespaceName, apart: &[NodeId], copies: u32) -> Option<String> {
-    (apart.len() >= copies.max(1) as usize)
-        .then(|| format!("{name} may lack late writes of {}, which a switch has left out", nodes(apart)))
 }
 
 /// The choice among members. It remembers failures, so a dead node does not delay each namespace.

@@ -179,6 +179,29 @@ async fn without_grants_only_the_role_of_the_certificate_counts() {
 }
 
 #[tokio::test]
+async fn a_client_that_may_read_a_namespace_sees_its_switches() {
+    let mut node = Node::new();
+    node.grant("a.one", "reader", Right::Read, "x/");
+    node.change(Some("a.one"), RightsChange::SetClosed(true)).unwrap();
+    for (client, namespace, expected) in [
+        (node.client("app"), "b.one", "ok"),
+        (node.client("app"), "a.one", "permission_denied"),
+        (node.client("app"), "_system", "unauthorized"),
+        (node.client("reader"), "a.one", "ok"),
+        (node.guest("a.two", None), "a.two", "ok"),
+        (node.guest("a.two", None), "b.one", "permission_denied"),
+    ] {
+        let decided = client.permit(&Admin::ShowSwitch { name: name(namespace) }, soon()).await;
+        assert_eq!(
+            decided.map_or_else(|error| error.code(), |()| "ok"),
+            expected,
+            "{} in {namespace}",
+            client.requester()
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_refusal_names_the_right_and_tells_no_secret() {
     let mut node = Node::new();
     node.grant("a.*", "app", Right::Write, "a");

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, time::Duration};
 
 use duet_client::NewNamespace;
-use duet_proto::{Epoch, Mode, NodeId, Role, portion::Shrunk};
+use duet_proto::{Epoch, Grant, Grantee, Mode, NodeId, Right, Role, portion::Shrunk};
 use tokio::time::sleep;
 
 use super::{
@@ -96,10 +96,10 @@ pub fn run_cut_off_save(seed: u64, planted: Option<Bug>) -> Result<(), Finding> 
     })
 }
 
-/// Backs up a namespace that has become strong without a member. The command has last heard from that member.
+/// Backs up and exports a namespace that has become strong without a member. Each command has last heard from that member.
 ///
 /// # Errors
-/// If the backup lacks a strong write.
+/// If a file lacks a strong write.
 pub fn run_backup_after_switch(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     let lonely = 1 + seed as u32 % 3;
     let other = NodeId(1 + lonely % 3);
@@ -109,7 +109,10 @@ pub fn run_backup_after_switch(seed: u64, planted: Option<Bug>) -> Result<(), Fi
         run.create("shop", NewNamespace { copies: 2, ..NewNamespace::eventual() }).await?;
         sleep(Duration::from_secs(1)).await;
         let operator = run.world.client(3, Role::Admin).await?;
-        operator.namespace("shop").map_err(text)?.on(NodeId(lonely)).get("newer").await.map_err(text)?;
+        let reader = run.world.client(5, Role::Client).await?;
+        for client in [&operator, &reader] {
+            client.namespace("shop").map_err(text)?.on(NodeId(lonely)).get("newer").await.map_err(text)?;
+        }
 
         run.world.cut(&[lonely], false, true);
         until(async || run.admin.switch_mode("shop", Mode::Strong, Vec::new()).await.map_err(text)).await?;
@@ -120,12 +123,17 @@ pub fn run_backup_after_switch(seed: u64, planted: Option<Bug>) -> Result<(), Fi
         duet(&operator, &["backup"], &backup, None).await?;
         let records = fs::read_to_string(backup.join("shop.jsonl")).map_err(text)?;
         check(records.contains("newer"), "a backup lacks a strong write")?;
+
+        let export = folder.path().join("shop.jsonl");
+        duet(&reader, &["export", "shop"], &export, None).await?;
+        check(fs::read_to_string(export).map_err(text)?.contains("newer"), "an export lacks a strong write")?;
         run.world.cut(&[lonely], false, false);
         run.finish().await
     })
 }
 
-/// Saves a namespace that has become strong without the only member that has a write.
+/// Saves a namespace that has become strong without the only member that has a write. One backup is that of a client
+/// whose only grant is for another namespace.
 ///
 /// # Errors
 /// If a snapshot or a backup succeeds without that write, or fails once it has arrived.
@@ -133,19 +141,22 @@ pub fn run_saves_before_late_writes(seed: u64, planted: Option<Bug>) -> Result<(
     let lonely = 1 + seed as u32 % 3;
     simulate(seed, async {
         let mut run = Run::start(seed, 3, "", planted).await?;
-        let folder = tempfile::tempdir().map_err(text)?;
         run.create("shop", NewNamespace::eventual()).await?;
         sleep(Duration::from_secs(1)).await;
         let operator = run.world.client(3, Role::Admin).await?;
+        let reader = run.world.client(5, Role::Client).await?;
+        let grant = Grant::new("other.*", [Right::Read]).map_err(text)?;
+        until(async || run.admin.grant(Grantee::User("client-5".into()), grant.clone()).await.map_err(text)).await?;
 
         run.world.cut(&[lonely], false, true);
         let shop = run.client.namespace("shop").map_err(text)?.session(false);
         shop.on(NodeId(lonely)).put("late", "v").await.map_err(text)?;
         until(async || run.admin.switch_mode("shop", Mode::Strong, vec![NodeId(lonely)]).await.map_err(text)).await?;
         until(async || check_mode(&run.client, "shop", Mode::Strong).await).await?;
-        let commands = [&["backup"][..], &["snapshot", "save"]];
-        for words in commands {
-            let result = duet(&operator, words, folder.path().join(words[0]), None).await;
+        let commands = [(&operator, &["backup"][..]), (&reader, &["backup"]), (&operator, &["snapshot", "save"])];
+        for (client, words) in commands {
+            let folder = tempfile::tempdir().map_err(text)?;
+            let result = duet(client, words, folder.path().join("saved"), None).await;
             let says_so = result.as_ref().is_err_and(|error| error.contains("incomplete"));
             check(says_so, &format!("{words:?} lacks a late write, and ends with {result:?}"))?;
         }
@@ -153,12 +164,12 @@ pub fn run_saves_before_late_writes(seed: u64, planted: Option<Bug>) -> Result<(
         run.world.cut(&[lonely], false, false);
         until(async || check(run.admin.switch("shop").await.map_err(text)?.owed.is_empty(), "writes are owed"))
             .await?;
-        for words in commands {
-            until(async || {
-                let again = tempfile::tempdir().map_err(text)?;
-                duet(&operator, words, again.path().join("saved"), None).await
-            })
-            .await?;
+        for (client, words) in commands {
+            let saved = until(async || {
+                let folder = tempfile::tempdir().map_err(text)?;
+                duet(client, words, folder.path().join("saved"), None).await
+            });
+            saved.await.map_err(|error| format!("{words:?} fails although the late write has arrived: {error}"))?;
         }
         run.finish().await
     })

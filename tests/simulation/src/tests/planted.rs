@@ -138,6 +138,7 @@ planted! {
     an_event_that_skips_a_member_that_has_returned: announced_writes, WayIn::SilenceLasts, ["older than the event"];
     an_event_that_the_own_replica_lacks: announced_writes, WayIn::OwnReplicaUnasked, ["older than the event"];
     a_backup_without_late_writes: saves_before_late_writes, WayIn::SavesFromAnyNode, ["lacks a late write"];
+    a_reader_that_cannot_check_for_late_writes: saves_before_late_writes, Router::Gate(Gate::SwitchesNeedGrants), ["has arrived"];
     a_lock_that_is_renewed_alone: mixed_locks, Eventual::LocksRenewedAlone, ["without a majority"];
     an_event_that_a_new_member_lacks: announced_writes, Router::NewMembersReadAtOnce, ["older than the event"];
     an_event_that_skips_a_new_member: announced_writes, WayIn::RefusalsAsSilence, ["older than the event"];
@@ -154,7 +155,8 @@ planted! {
     a_patch_that_runs_in_the_client: settings, WayIn::PatchesInTheClient, ["an acknowledged setting is lost"];
     a_forwarder_that_drops_options: settings, WayIn::ForwardsWithoutOptions, ["an option is dropped"];
     a_report_without_problems: sick_disk, WayIn::ReportsNoProblems, ["beside a sick disk"];
-    a_backup_of_an_epoch_that_has_ended: backup_after_switch, WayIn::BackupsOfAnyEpoch, ["lacks a strong write"];
+    a_backup_of_an_epoch_that_has_ended: backup_after_switch, WayIn::BackupsOfAnyEpoch, ["a backup lacks"];
+    an_export_of_an_epoch_that_has_ended: backup_after_switch, WayIn::ExportsOfAnyEpoch, ["an export lacks"];
     a_snapshot_from_a_node_that_is_cut_off: cut_off_save, WayIn::SavesFromAnyNode, ["a snapshot lacks"];
     a_name_that_counts_as_an_identity: earlier_cluster, Router::NameIsIdentity, ["two clusters meet"];
     a_successor_without_a_fence: split_replacement, Router::SuccessorWithoutFence, ["two namespaces with one name"];
