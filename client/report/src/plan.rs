@@ -91,9 +91,8 @@ impl Plan {
         let reached = namespace.members.iter().filter_map(|node| Some((*node, replica(node)?)));
         let look = Look { info, reports, replicas: reached.collect(), without };
         let members: Vec<MemberRow> = namespace.members.iter().map(|node| look.row(*node)).collect();
-        let count = namespace.members.len();
-        let copies = namespace.copies.max(1) as usize;
-        let majority = count / 2 + 1;
+        let majority = members.len() / 2 + 1;
+        let remaining = namespace.members.iter().filter(|node| !without.contains(node)).count();
         let mut plan = Plan {
             namespace: namespace.name.to_string(),
             from: namespace.mode,
@@ -102,7 +101,7 @@ impl Plan {
             copies: namespace.copies,
             without: without.to_vec(),
             needed: if namespace.mode == Mode::Eventual {
-                majority.max((count + 1).saturating_sub(copies))
+                majority.max(remaining.min(with_every_write(members.len(), namespace.copies)))
             } else {
                 majority
             },
@@ -166,7 +165,7 @@ impl Plan {
                 look.reasons(&away)
             );
             self.blocks.push(format!("{why}. --without does not help here. Clients can still write"));
-        } else if fit.len() < self.needed && (self.without.is_empty() || !away.is_empty()) {
+        } else if fit.len() < self.needed {
             let list = away.iter().chain(&self.without).map(ToString::to_string).collect::<Vec<_>>().join(",");
             self.blocks.push(format!(
                 "the switch would wait: {}. With copies = {}, these replicas may be the only ones with acknowledged \
@@ -257,14 +256,14 @@ impl Plan {
     /// Says how many replicas must take part, and why.
     fn needs(&self) -> String {
         let all = self.members.len();
-        let remaining = self.members.iter().filter(|member| !self.without.contains(&member.node)).count();
-        if self.from == Mode::Strong {
-            format!("needs {} of {all} replicas (any quorum)", self.needed)
-        } else if (all / 2 + 1..self.needed).contains(&remaining) {
-            format!("needs {remaining} of {all} replicas (all but {})", nodes(&self.without))
+        let which = if self.from == Mode::Strong {
+            "any quorum".to_owned()
+        } else if self.needed >= with_every_write(all, self.copies) {
+            "enough to have every acknowledged write".to_owned()
         } else {
-            format!("needs {} of {all} replicas (enough to have every acknowledged write)", self.needed)
-        }
+            format!("a majority, and all but {}", nodes(&self.without))
+        };
+        format!("needs {} of {all} replicas ({which})", self.needed)
     }
 
     /// The plan as tables and lines.
@@ -309,6 +308,11 @@ impl Plan {
         }
         text + "nothing was changed\n"
     }
+}
+
+/// Returns the number of eventual members that together have every acknowledged write, whichever members they are.
+fn with_every_write(members: usize, copies: u32) -> usize {
+    (members + 1).saturating_sub(copies.max(1) as usize)
 }
 
 impl Look<'_> {
@@ -507,13 +511,16 @@ mod tests {
 
     #[test]
     fn a_replica_that_is_left_out_is_not_needed() {
-        for (copies, without, needs) in [
-            (1, &[][..], "needs 3 of 3 replicas (enough to have every acknowledged write)"),
-            (1, &[3], "needs 2 of 3 replicas (all but node 3)"),
-            (2, &[3], "needs 2 of 3 replicas (enough to have every acknowledged write)"),
+        for (copies, without, needed, which) in [
+            (1, &[][..], 3, "enough to have every acknowledged write"),
+            (1, &[3], 2, "a majority, and all but node 3"),
+            (2, &[3], 2, "enough to have every acknowledged write"),
+            (1, &[2, 3], 2, "a majority, and all but nodes 2 and 3"),
         ] {
-            let text = eventual(copies, &[], without).render();
-            assert!(text.contains(needs), "{text}");
+            let plan = eventual(copies, &[], without);
+            assert_eq!(plan.needed, needed, "{copies} {without:?}");
+            let text = plan.render();
+            assert!(text.contains(&format!("needs {needed} of 3 replicas ({which})")), "{text}");
         }
     }
 
