@@ -233,6 +233,11 @@ pub enum Admin {
     },
     /// Lists or changes invitations and enrolled keys.
     Enrolment(Box<EnrolmentAdmin>),
+    /// Returns the nodes whose late writes may have been acknowledged, and be on no other replica.
+    ListLateHolders {
+        /// The namespace.
+        name: NamespaceName,
+    },
 }
 
 impl Admin {
@@ -268,6 +273,7 @@ impl Admin {
             | Admin::Forget { name, .. }
             | Admin::ShowSwitch { name }
             | Admin::ListLate { name, .. }
+            | Admin::ListLateHolders { name }
             | Admin::Compact { name, .. }
             | Admin::ShowHistory { name }
             | Admin::ShowTerms { name }
@@ -298,6 +304,7 @@ impl Admin {
                 | Admin::ShowNamespace { .. }
                 | Admin::ShowSwitch { .. }
                 | Admin::ListLate { .. }
+                | Admin::ListLateHolders { .. }
                 | Admin::ShowHistory { .. }
                 | Admin::ShowRights { .. }
                 | Admin::ListUngranted { .. }

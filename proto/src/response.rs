@@ -102,6 +102,8 @@ pub enum Response {
     Outbox(OutboxPage),
     /// To `Enrolment`.
     Enrolments(Box<crate::enrolment::Enrolments>),
+    /// To `ListLateHolders`.
+    LateHolders(Vec<NodeId>),
 }
 
 /// Returns a function that takes the content from a [`Response`] of one kind, such as `content!(Status)`.

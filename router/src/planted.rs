@@ -15,6 +15,8 @@ pub enum Planted {
     MajorityIsEnough,
     /// Does not record which members may still have late writes (rule 7).
     OwedForgotten,
+    /// Assumes that late writes have as many copies as the namespace demands now.
+    LateWritesByPresentCopies,
     /// Keeps no tombstones for members that may have late writes (rule 7).
     TombstonesForgotten,
     /// Runs a write of an earlier strong epoch if the exactly-once table does not contain it (rule

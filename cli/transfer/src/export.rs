@@ -13,7 +13,7 @@ use duet_cli_common::{
     output::{Printer, counted, say, size},
 };
 use duet_client::{Client, ClientError, Element, Namespace};
-use duet_proto::{Epoch, Mode, NamespaceName, SwitchInfo, WayInBug};
+use duet_proto::{Epoch, NamespaceName, WayInBug};
 use duet_report::text::{Text, escape, shorten, some_of, unescape};
 use duet_routing::Routed;
 use flate2::{Compression, write::GzEncoder};
@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use super::{
     import::{RECORD_MAX, bar},
     records::{Name, Record, Records},
-    switches::{self, NEEDS_GRANT, missing_late_writes, owed},
+    switches::{LateWrites, NEEDS_GRANT, missing_late_writes},
 };
 use crate::args::{Export, ExportFormat};
 
@@ -127,11 +127,11 @@ pub async fn run(client: &Client, args: &Export, printer: Printer) -> Result<(),
     let namespace = open(client, &args.namespace, args.local)?;
     let catalog = match args.local || WayInBug::ExportsOfAnyEpoch.is_planted() {
         true => None,
-        false => Some(switches::current(client, &args.namespace).await),
+        false => Some(LateWrites::ask_all(client, &args.namespace).await),
     };
-    if let Some(Ok(switches)) = &catalog {
+    if let Some(Ok(late)) = &catalog {
         // A member that is cut off may still serve an eventual epoch that has ended.
-        namespace.routing().learn(&switches.namespace);
+        namespace.routing().learn(&late.namespace);
     }
 
     let done = match export_file(namespace.clone(), args).await {
@@ -154,17 +154,15 @@ pub async fn run(client: &Client, args: &Export, printer: Printer) -> Result<(),
 }
 
 /// Returns the reason why an export may lack more than the latest writes, by the answer of the catalog.
-fn gap(namespace: &Namespace, catalog: Result<SwitchInfo, ClientError>) -> Option<String> {
+fn gap(namespace: &Namespace, catalog: Result<LateWrites, ClientError>) -> Option<String> {
     let name = namespace.name();
     match catalog {
-        Ok(switches) => missing_late_writes(name, &Vec::from_iter(owed(&switches)), switches.namespace.copies),
+        Ok(late) => missing_late_writes(name, &late.holders),
         // A cluster of this level cannot switch.
         Err(error) if error.needs_upgrade() => None,
-        // Nodes of 0.3.0 can refuse the question. A strong namespace in its first epoch has never switched.
         Err(error) if error.is_denied() => {
-            let routing = namespace.routing();
-            let has_no_gap = routing.mode() == Some(Mode::Strong) && routing.epoch() == Epoch::FIRST;
-            (!has_no_gap).then(|| format!("{name} may lack late writes; {NEEDS_GRANT}"))
+            let has_switched = namespace.routing().epoch() > Epoch::FIRST;
+            has_switched.then(|| format!("{name} may lack late writes; {NEEDS_GRANT}"))
         }
         Err(_) => {
             Some(format!("no node has reached a majority, so the export may lack writes to {name} on other nodes"))

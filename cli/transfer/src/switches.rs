@@ -5,8 +5,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use duet_client::{Client, ClientError};
-use duet_proto::{Admin, Epoch, Mode, NamespaceInfo, NamespaceName, NodeId, Response, SwitchInfo};
+use duet_client::{Admin, Client, ClientError};
+use duet_proto::{Admin as AdminRequest, Epoch, Mode, NamespaceInfo, NamespaceName, NodeId, Response, SwitchInfo};
 use duet_report::past::nodes;
 use duet_routing::Routed;
 
@@ -17,26 +17,53 @@ pub(crate) const NEEDS_GRANT: &str = "the check needs a grant for the namespace,
 /// The time that an export waits for the catalog. On a node that is cut off, it then goes on without an answer.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Returns the switches of a namespace, from the first node that reaches a majority.
-pub(crate) async fn current(client: &Client, name: &NamespaceName) -> Result<SwitchInfo, ClientError> {
-    let all = Vec::from_iter(client.topology().await?.nodes.iter().map(|node| node.id));
-    let admin = client.admin().timeout(PATIENCE.min(client.options().timeout));
-    let ask = async |node| admin.routing().run_repeatable(Some(node), Admin::ShowSwitch { name: name.clone() }).await;
-    match first_answer(all.into_iter().map(ask)).await?.response {
-        Response::Switch(switches) => Ok(*switches),
-        _ => Err(unexpected()),
+/// The late writes that a namespace waits for.
+pub(crate) struct LateWrites {
+    /// The entry of the namespace.
+    pub(crate) namespace: NamespaceInfo,
+    /// The nodes that may be the only ones with an acknowledged write.
+    pub(crate) holders: Vec<NodeId>,
+}
+
+impl LateWrites {
+    /// Asks one node, or any.
+    pub(crate) async fn ask(
+        admin: &Admin,
+        node: Option<NodeId>,
+        name: &NamespaceName,
+    ) -> Result<LateWrites, ClientError> {
+        let ask = async |request| admin.routing().run_repeatable(node, request).await.map(|answer| answer.response);
+        let Response::Switch(switches) = ask(AdminRequest::ShowSwitch { name: name.clone() }).await? else {
+            return Err(unexpected());
+        };
+        let SwitchInfo { namespace, owed, .. } = *switches;
+        if owed.is_empty() {
+            return Ok(LateWrites { namespace, holders: Vec::new() });
+        }
+
+        let holders = match ask(AdminRequest::ListLateHolders { name: name.clone() }).await {
+            Ok(Response::LateHolders(holders)) => holders,
+            // Older nodes do not know how many copies the writes had.
+            Err(error) if error.needs_upgrade() => {
+                Vec::from_iter(BTreeSet::from_iter(owed.into_iter().map(|(node, _)| node)))
+            }
+            other => return Err(other.err().unwrap_or_else(unexpected)),
+        };
+        Ok(LateWrites { namespace, holders })
+    }
+
+    /// Asks all nodes for a short time, and returns the answer of the first one that reaches a majority.
+    pub(crate) async fn ask_all(client: &Client, name: &NamespaceName) -> Result<LateWrites, ClientError> {
+        let topology = client.topology().await?;
+        let admin = client.admin().timeout(PATIENCE.min(client.options().timeout));
+        first_answer(topology.nodes.iter().map(|node| LateWrites::ask(&admin, Some(node.id), name))).await
     }
 }
 
-/// Says so if the replicas that a switch has left out may be the only ones with an acknowledged write.
-pub(crate) fn missing_late_writes(name: &NamespaceName, apart: &[NodeId], copies: u32) -> Option<String> {
-    (apart.len() >= copies.max(1) as usize)
-        .then(|| format!("{name} may lack late writes of {}, which a switch has left out", nodes(apart)))
-}
-
-/// Returns the replicas that may still have late writes.
-pub(crate) fn owed(switches: &SwitchInfo) -> BTreeSet<NodeId> {
-    switches.owed.iter().map(|(node, _)| *node).collect()
+/// Names the `holders` of late writes, if there are any.
+pub(crate) fn missing_late_writes(name: &NamespaceName, holders: &[NodeId]) -> Option<String> {
+    (!holders.is_empty())
+        .then(|| format!("{name} may lack late writes of {}, which a switch has left out", nodes(holders)))
 }
 
 /// The check whether the backup of a namespace lacks late writes. It asks the catalog before and after the records are read.
@@ -44,7 +71,7 @@ pub(crate) struct LateWritesCheck<'a> {
     client: &'a Client,
     /// The entry by whose mode the records are read.
     info: &'a NamespaceInfo,
-    before: Result<SwitchInfo, ClientError>,
+    before: Result<LateWrites, ClientError>,
 }
 
 impl<'a> LateWritesCheck<'a> {
@@ -53,7 +80,7 @@ impl<'a> LateWritesCheck<'a> {
         client: &'a Client,
         info: &'a NamespaceInfo,
     ) -> Result<LateWritesCheck<'a>, ClientError> {
-        match client.admin().switch(info.name.as_str()).await {
+        match LateWrites::ask(&client.admin(), None, &info.name).await {
             Err(error) if !error.is_denied() && !error.needs_upgrade() => Err(error),
             before => Ok(LateWritesCheck { client, info, before }),
         }
@@ -63,36 +90,30 @@ impl<'a> LateWritesCheck<'a> {
     pub(crate) async fn end(self) -> Result<Option<String>, ClientError> {
         let LateWritesCheck { client, info, before } = self;
         let name = &info.name;
-        let apart = async {
-            Ok::<_, ClientError>(left_out(info.mode, &before?, &client.admin().switch(name.as_str()).await?))
+        let admin = client.admin();
+        let holders = match before {
+            Ok(before) => admin.switch(name.as_str()).await.map(|after| holders(before, &after, info.copies)),
+            Err(error) => Err(error),
         };
-        match apart.await {
-            Ok(apart) => Ok(missing_late_writes(name, &apart, info.copies)),
+        match holders {
+            Ok(holders) => Ok(missing_late_writes(name, &holders)),
             // A cluster of this level cannot switch.
             Err(error) if error.needs_upgrade() => Ok(None),
             Err(error) if error.is_denied() => {
-                let now = client.admin().namespaces().await?.into_iter().find(|now| now.id == info.id);
-                let is_whole =
-                    now.is_some_and(|now| now.epoch == Epoch::FIRST || has_quorum_reads(info.mode, info, &now));
-                Ok((!is_whole).then(|| format!("{name} may lack late writes; {NEEDS_GRANT}")))
+                let all = admin.namespaces().await?;
+                let has_never_switched = all.iter().any(|now| now.id == info.id && now.epoch == Epoch::FIRST);
+                Ok((!has_never_switched).then(|| format!("{name} may lack late writes; {NEEDS_GRANT}")))
             }
             Err(error) => Err(error),
         }
     }
 }
 
-/// Returns whether all reads were quorum reads of one eventual epoch. Such a quorum counts the replicas with late writes.
-fn has_quorum_reads(mode: Mode, before: &NamespaceInfo, after: &NamespaceInfo) -> bool {
-    mode == Mode::Eventual && before.mode == mode && after.epoch == before.epoch
-}
-
-/// Returns the replicas whose late writes a backup may lack. It has read between two moments, as is right for `mode`.
-fn left_out(mode: Mode, before: &SwitchInfo, after: &SwitchInfo) -> Vec<NodeId> {
-    if has_quorum_reads(mode, &before.namespace, &after.namespace) {
-        return Vec::new();
-    }
+/// Returns the nodes whose late writes a backup may lack. A switch during the backup can add some.
+fn holders(before: LateWrites, after: &SwitchInfo, copies: u32) -> Vec<NodeId> {
     let meanwhile = after.history.iter().filter(|past| past.epoch >= before.namespace.epoch && !past.aborted);
-    let mut apart = owed(before);
-    apart.extend(meanwhile.flat_map(|past| &past.apart));
-    Vec::from_iter(apart)
+    let with_gaps = meanwhile.filter(|past| past.to == Mode::Strong && past.apart.len() >= copies as usize);
+    let mut holders = BTreeSet::from_iter(before.holders);
+    holders.extend(with_gaps.flat_map(|past| &past.apart));
+    Vec::from_iter(holders)
 }

@@ -143,6 +143,7 @@ pub fn describe(admin: &Admin) -> (&'static str, Option<String>) {
         | Admin::ShowNamespace { .. }
         | Admin::ShowSwitch { .. }
         | Admin::ListLate { .. }
+        | Admin::ListLateHolders { .. }
         | Admin::ShowHistory { .. }
         | Admin::ShowRights { .. }
         | Admin::ListUngranted { .. }

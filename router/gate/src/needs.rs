@@ -168,7 +168,7 @@ pub(crate) fn of_admin(admin: &Admin) -> AdminNeed<'_> {
         Admin::ShowRights { .. } | Admin::NoteBackup { .. } => AdminNeed::Nothing,
         Admin::ListNamespaces => AdminNeed::SomeGrant,
         // A reader must be able to learn that late writes are missing.
-        Admin::ShowSwitch { name } => AdminNeed::Access(name),
+        Admin::ShowSwitch { name } | Admin::ListLateHolders { name } => AdminNeed::Access(name),
         Admin::ShowNamespace { name }
         | Admin::ShowHistory { name }
         | Admin::ShowPlacement { name }

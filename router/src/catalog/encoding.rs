@@ -25,6 +25,8 @@ const EXTENSION: u8 = 4;
 const LEVEL_5: u8 = 5;
 /// The section with the nodes that get their replica back.
 const DISPLACED: u8 = 6;
+/// The section with the epochs whose late writes were not acknowledged.
+const DRAINED: u8 = 7;
 
 /// The reason why an entry cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,6 +63,9 @@ impl CatalogRecord for NamespaceRecord {
         if !self.extension.displaced.is_empty() {
             bytes = frame::append(&(DISPLACED, &self.extension.displaced), bytes);
         }
+        if !self.extension.drained.is_empty() {
+            bytes = frame::append(&(DRAINED, &self.extension.drained), bytes);
+        }
         bytes
     }
 
@@ -75,6 +80,9 @@ impl CatalogRecord for NamespaceRecord {
         }
         if let [DISPLACED, section @ ..] = bytes {
             (self.extension.displaced, bytes) = postcard::take_from_bytes(section)?;
+        }
+        if let [DRAINED, section @ ..] = bytes {
+            (self.extension.drained, bytes) = postcard::take_from_bytes(section)?;
         }
         Ok(bytes)
     }
@@ -205,6 +213,17 @@ mod tests {
             }
             prop_assert!(encode(&new).starts_with(&encode(&old)));
             prop_assert_eq!(decode::<NamespaceRecord>(&encode(&new)), Ok(new));
+        }
+
+        #[test]
+        fn the_sections_of_level_5_read_back(
+            mut record in records(),
+            displaced in prop::option::of(any::<u32>()),
+            drained in prop::collection::vec(any::<u32>(), 0..3),
+        ) {
+            record.extension.displaced.extend(displaced.map(|node| (NodeId(node), NodeId(1))));
+            record.extension.drained.extend(drained.into_iter().map(Epoch));
+            prop_assert_eq!(decode::<NamespaceRecord>(&encode(&record)), Ok(record));
         }
 
         #[test]

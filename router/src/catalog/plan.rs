@@ -217,6 +217,7 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64, away: &[NodeId]) ->
         Admin::ListNamespaces
         | Admin::ShowBalance
         | Admin::ListLate { .. }
+        | Admin::ListLateHolders { .. }
         | Admin::ShowRights { .. }
         | Admin::ListUngranted { .. }
         | Admin::ListComparing { .. }

@@ -176,6 +176,9 @@ pub struct Extension {
     /// The dead nodes that have lost their replica, each with the member in its place. It needs feature level 5, and has a section of its own.
     #[serde(skip)]
     pub displaced: BTreeMap<NodeId, NodeId>,
+    /// The epochs in `owed` whose successor began with every acknowledged write. It needs feature level 5, and has a section of its own.
+    #[serde(skip)]
+    pub drained: BTreeSet<Epoch>,
 }
 
 /// A strong namespace that a restore has replaced. No namespace with its name serves while it could still have a quorum.
@@ -478,6 +481,13 @@ impl NamespaceRecord {
     #[must_use]
     pub fn is_owed(&self, node: NodeId) -> bool {
         self.owed.iter().any(|(owed, _)| *owed == node)
+    }
+
+    /// Returns the nodes whose late writes may have been acknowledged, and be on no other replica. The present `copies` cannot
+    /// tell that, because an operator may have raised them since the switch.
+    #[must_use]
+    pub fn late_holders(&self) -> BTreeSet<NodeId> {
+        self.owed.iter().filter(|(_, epoch)| !self.extension.drained.contains(epoch)).map(|(node, _)| *node).collect()
     }
 
     /// Returns the nodes that may have late writes, and have lost their place to a repair.

@@ -179,6 +179,10 @@ impl Router {
                 refresh().await?;
                 switch_status::show_switch(state, name)
             }
+            Admin::ListLateHolders { name } => {
+                refresh().await?;
+                switch_status::list_late_holders(state, name)
+            }
             Admin::SwitchMode { name, to: Mode::Eventual, .. } => {
                 Box::pin(outbox::check_empty(state, name, deadline)).await?;
                 self.administer_catalog(requester, &admin, id, deadline).await

@@ -1,6 +1,6 @@
 //! The status of switches, for operators and for the log.
 
-use duet_proto::{Error, NamespaceName, NodeId, Response, SwitchInfo, SwitchProgress, SwitchStep};
+use duet_proto::{Error, NamespaceName, NodeId, Response, SwitchInfo, SwitchProgress, SwitchStep, planted_bug};
 
 use super::RouterState;
 use crate::catalog::{NamespaceRecord, NamespaceState, StepRecord, Switch, namespace_info, plan::other_mode};
@@ -28,6 +28,15 @@ pub(super) fn list_late(router: &RouterState, name: &NamespaceName, limit: u32) 
     let entry = view.namespace(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?;
     let late = router.eventual.late(entry.record.id, limit as usize).map_err(|error| error.at(router.config.me))?;
     Ok(Response::Late(late))
+}
+
+/// Returns the answer to `ListLateHolders`.
+pub(super) fn list_late_holders(router: &RouterState, name: &NamespaceName) -> Result<Response, Error> {
+    let view = router.view();
+    let record = &view.namespace(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?.record;
+    let mut holders = record.late_holders();
+    planted_bug!(router, LateWritesByPresentCopies, holders.retain(|_| record.owed.len() >= record.copies as usize));
+    Ok(Response::LateHolders(Vec::from_iter(holders)))
 }
 
 /// Logs and counts a step of a switch that this node has taken.

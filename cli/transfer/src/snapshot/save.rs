@@ -10,7 +10,10 @@ use duet_cli_common::{
     output::{Printer, say},
 };
 use duet_client::{Client, ClientError};
-use duet_proto::{Error, NamespaceInfo, Phase, snapshot::SnapshotRequest};
+use duet_proto::{
+    Epoch, Error, NamespaceInfo, NodeId, Phase,
+    snapshot::{SavedNamespace, SnapshotRequest},
+};
 use duet_report::text::some_of;
 use duet_snapshot::{Frame, Writer};
 
@@ -19,7 +22,10 @@ use super::{
     files::{Output, failed},
     sources::most_telling,
 };
-use crate::args::SaveSnapshot;
+use crate::{
+    args::SaveSnapshot,
+    switches::{LateWrites, missing_late_writes},
+};
 
 /// The pause before a namespace is tried again.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -123,9 +129,12 @@ impl Saver<'_> {
         let mut failed_openings = 0;
         while failed_openings < ATTEMPTS && errors.len() < info.members.len() + 2 {
             openings += 1;
+            let holders = self.late_holders(&info).await;
             let copied = match self.sources.open(&info).await {
                 Ok(source) if openings < ATTEMPTS && self.may_improve(&source, &info) => None,
-                Ok(source) => Some(self.copy(source, &info).await.map_err(failed(self.listing.file.as_ref()))?),
+                Ok(source) => {
+                    Some(self.copy(source, &info, holders).await.map_err(failed(self.listing.file.as_ref()))?)
+                }
                 Err(error) => {
                     failed_openings += 1;
                     Some(Err(error))
@@ -154,6 +163,15 @@ impl Saver<'_> {
         Err(Failure::from(most_telling(errors)).context(format!("no replica can save {name}")))
     }
 
+    /// Returns the nodes that may be the only ones with an acknowledged late write.
+    async fn late_holders(&self, info: &NamespaceInfo) -> Result<Vec<NodeId>, ClientError> {
+        // Without the catalog, the snapshot is incomplete anyway.
+        if info.epoch == Epoch::FIRST || self.sources.lacks_catalog {
+            return Ok(Vec::new());
+        }
+        LateWrites::ask(&self.client.admin(), None, &info.name).await.map(|late| late.holders)
+    }
+
     /// Returns whether a capture is incomplete for a reason that may pass, such as a switch.
     fn may_improve(&self, source: &Source, info: &NamespaceInfo) -> bool {
         let has_suspect = info.members.iter().any(|node| self.sources.is_suspect(*node));
@@ -179,6 +197,7 @@ impl Saver<'_> {
         &mut self,
         mut source: Source,
         info: &NamespaceInfo,
+        late_holders: Result<Vec<NodeId>, ClientError>,
     ) -> Result<Result<(), ClientError>, duet_snapshot::Error> {
         let saved = source.capture.saved.clone();
         self.writer.write(&Frame::Begin(saved.clone().into()))?;
@@ -188,7 +207,7 @@ impl Saver<'_> {
                 Ok(Some(block)) => self.writer.write(&Frame::Block(block))?,
                 Ok(None) if source.capture.digest.is_none_or(|digest| digest == contents.summary.digest) => {
                     self.listing.add(&saved.name, &saved, contents);
-                    self.doubts.extend(self.sources.doubt(&saved, info));
+                    self.doubts.extend(self.sources.doubt(&saved, info).or_else(|| late_gap(&saved, late_holders)));
                     return self.writer.write(&Frame::End(contents)).map(Ok);
                 }
                 Ok(None) => {
@@ -203,5 +222,19 @@ impl Saver<'_> {
         };
         self.sources.avoid(saved.source);
         self.writer.write(&Frame::Abandon).map(|()| Err(error))
+    }
+}
+
+/// Returns the reason why a capture may lack late writes, by the answer that the catalog gave before it.
+fn late_gap(saved: &SavedNamespace, holders: Result<Vec<NodeId>, ClientError>) -> Option<String> {
+    match holders {
+        Ok(mut holders) => {
+            holders.retain(|node| saved.may_lack.contains(node));
+            missing_late_writes(&saved.name, &holders)
+        }
+        Err(_) if saved.may_lack.is_empty() => None,
+        Err(error) => {
+            Some(format!("{} may lack late writes, because the check for them failed: {error}", saved.name))
+        }
     }
 }

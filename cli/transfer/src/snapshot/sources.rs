@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use duet_cli_common::output::say;
 use duet_client::{Client, ClientError};
 use duet_proto::{
-    Admin, Mode, NamespaceInfo, NamespaceName, NodeId, Phase, Token, WayInBug,
+    Admin, Mode, NamespaceInfo, NodeId, Phase, Token, WayInBug,
     snapshot::{Capture, Header, SavedNamespace, SnapshotAnswer, SnapshotRequest, Supplement},
 };
 use duet_report::past::nodes;
@@ -180,8 +180,9 @@ impl<'a> Sources<'a> {
             return Some(format!("{name} comes from node {}, which is behind the others", saved.source));
         }
         if saved.mode == Mode::Strong && !self.local {
-            // The capture has the whole log, so these members have late writes.
-            return missing_late_writes(name, &saved.may_lack, info.copies);
+            // The capture has the whole log, so these members have late writes. The caller has asked for those of earlier switches.
+            let has_gap = saved.epoch > info.epoch && saved.may_lack.len() >= info.copies as usize;
+            return missing_late_writes(name, &saved.may_lack).filter(|_| has_gap);
         }
         // During a move, earlier writes may have fewer copies.
         missing_writes(saved, if info.phase == Phase::Moving { 1 } else { info.copies })

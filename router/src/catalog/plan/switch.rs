@@ -88,6 +88,8 @@ pub(crate) struct ReportTime {
     pub(crate) round_trip: Duration,
     /// Whether all nodes know short attempts.
     pub(crate) short_attempts: bool,
+    /// Whether all nodes can read [`Extension::drained`](crate::catalog::Extension::drained).
+    pub(crate) notes_drained: bool,
     /// The bug that the simulation has planted.
     pub(crate) planted: Option<Planted>,
 }
@@ -459,6 +461,11 @@ fn activated(
     if let Some(end) = end {
         record.owed.extend(apart.iter().map(|node| (*node, record.epoch)));
         planted_bug!(at, OwedForgotten, record.owed.clone_from(&entry.record.owed));
+        // Each acknowledged write is on `copies` members, so fewer members cannot keep one from the base.
+        if at.notes_drained && apart.len() < record.copies as usize {
+            record.extension.drained.insert(record.epoch);
+        }
+        record.extension.drained.retain(|drained| record.owed.iter().any(|(_, epoch)| epoch == drained));
         record.ended.push((record.epoch, end));
         let old = record.ended.len().saturating_sub(MAX_HISTORY);
         record.ended.drain(..old);

@@ -222,6 +222,7 @@ pub(super) async fn report_switch(
         wall_ms: router.clock.now_ms(),
         round_trip: router.config.round_trips.longest(&entry.record.members),
         short_attempts: level >= Level::DISTANT_SITES,
+        notes_drained: level >= Level::TAGGED,
         planted: router.config.planted,
     };
     let revision = match report {

@@ -7,7 +7,7 @@ use duet_proto::{Epoch, Grant, Grantee, Mode, NodeId, Right, Role, portion::Shru
 use tokio::time::sleep;
 
 use super::{
-    Bug, Finding, Plan, World, duet,
+    Bug, Finding, Plan, World, duet, newest_level,
     placement::{Run, check, check_mode},
     simulate, text, until,
 };
@@ -99,7 +99,7 @@ pub fn run_cut_off_save(seed: u64, planted: Option<Bug>) -> Result<(), Finding> 
 /// Backs up and exports a namespace that has become strong without a member. Each command has last heard from that member.
 ///
 /// # Errors
-/// If a file lacks a strong write.
+/// If a file lacks a strong write, or counts as incomplete although each write has two copies.
 pub fn run_backup_after_switch(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     let lonely = 1 + seed as u32 % 3;
     let other = NodeId(1 + lonely % 3);
@@ -107,6 +107,7 @@ pub fn run_backup_after_switch(seed: u64, planted: Option<Bug>) -> Result<(), Fi
         let mut run = Run::start(seed, 3, "", planted).await?;
         let folder = tempfile::tempdir().map_err(text)?;
         run.create("shop", NewNamespace { copies: 2, ..NewNamespace::eventual() }).await?;
+        newest_level(&run.client).await?;
         sleep(Duration::from_secs(1)).await;
         let operator = run.world.client(3, Role::Admin).await?;
         let reader = run.world.client(5, Role::Client).await?;
@@ -124,6 +125,8 @@ pub fn run_backup_after_switch(seed: u64, planted: Option<Bug>) -> Result<(), Fi
         let records = fs::read_to_string(backup.join("shop.jsonl")).map_err(text)?;
         check(records.contains("newer"), "a backup lacks a strong write")?;
 
+        duet(&operator, &["snapshot", "save"], folder.path().join("shop.duet"), None).await?;
+
         let export = folder.path().join("shop.jsonl");
         duet(&reader, &["export", "shop"], &export, None).await?;
         check(fs::read_to_string(export).map_err(text)?.contains("newer"), "an export lacks a strong write")?;
@@ -133,7 +136,7 @@ pub fn run_backup_after_switch(seed: u64, planted: Option<Bug>) -> Result<(), Fi
 }
 
 /// Saves a namespace that has become strong without the only member that has a write. One backup is that of a client
-/// whose only grant is for another namespace.
+/// whose only grant is for another namespace. Later the namespace gets two copies, and becomes eventual again.
 ///
 /// # Errors
 /// If a snapshot or a backup succeeds without that write, or fails once it has arrived.
@@ -154,12 +157,23 @@ pub fn run_saves_before_late_writes(seed: u64, planted: Option<Bug>) -> Result<(
         until(async || run.admin.switch_mode("shop", Mode::Strong, vec![NodeId(lonely)]).await.map_err(text)).await?;
         until(async || check_mode(&run.client, "shop", Mode::Strong).await).await?;
         let commands = [(&operator, &["backup"][..]), (&reader, &["backup"]), (&operator, &["snapshot", "save"])];
-        for (client, words) in commands {
-            let folder = tempfile::tempdir().map_err(text)?;
-            let result = duet(client, words, folder.path().join("saved"), None).await;
-            let says_so = result.as_ref().is_err_and(|error| error.contains("incomplete"));
-            check(says_so, &format!("{words:?} lacks a late write, and ends with {result:?}"))?;
-        }
+        let all_say_so = async |when: &str| {
+            for (client, words) in commands {
+                let folder = tempfile::tempdir().map_err(text)?;
+                let result = duet(client, words, folder.path().join("saved"), None).await;
+                let says_so = result.as_ref().is_err_and(|error| error.contains("incomplete"));
+                check(says_so, &format!("{when}, {words:?} lacks a late write, and ends with {result:?}"))?;
+            }
+            Ok::<_, String>(())
+        };
+        all_say_so("after the switch").await?;
+
+        // The late write still has one copy.
+        until(async || run.admin.set_copies("shop", 2).await.map_err(text)).await?;
+        all_say_so("with two copies").await?;
+        until(async || run.admin.switch_mode("shop", Mode::Eventual, Vec::new()).await.map_err(text)).await?;
+        until(async || check_mode(&run.client, "shop", Mode::Eventual).await).await?;
+        all_say_so("in eventual mode").await?;
 
         run.world.cut(&[lonely], false, false);
         until(async || check(run.admin.switch("shop").await.map_err(text)?.owed.is_empty(), "writes are owed"))

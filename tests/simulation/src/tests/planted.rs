@@ -138,6 +138,7 @@ planted! {
     an_event_that_skips_a_member_that_has_returned: announced_writes, WayIn::SilenceLasts, ["older than the event"];
     an_event_that_the_own_replica_lacks: announced_writes, WayIn::OwnReplicaUnasked, ["older than the event"];
     a_backup_without_late_writes: saves_before_late_writes, WayIn::SavesFromAnyNode, ["lacks a late write"];
+    late_writes_that_count_as_copied: saves_before_late_writes, Router::LateWritesByPresentCopies, ["with two copies"];
     a_reader_that_cannot_check_for_late_writes: saves_before_late_writes, Router::Gate(Gate::SwitchesNeedGrants), ["has arrived"];
     a_lock_that_is_renewed_alone: mixed_locks, Eventual::LocksRenewedAlone, ["without a majority"];
     an_event_that_a_new_member_lacks: announced_writes, Router::NewMembersReadAtOnce, ["older than the event"];

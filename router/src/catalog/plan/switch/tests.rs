@@ -160,7 +160,14 @@ impl World {
             held: Box::new(held),
         };
         let waited = if long { ATTEMPT_TIMEOUT * 30 } else { Duration::ZERO };
-        let at = ReportTime { waited, wall_ms: 0, round_trip: Duration::ZERO, short_attempts: true, planted: None };
+        let at = ReportTime {
+            waited,
+            wall_ms: 0,
+            round_trip: Duration::ZERO,
+            short_attempts: true,
+            notes_drained: true,
+            planted: None,
+        };
         let Some(plan) = advance_switch(&name("e").unwrap(), &entry, node, &report, None, at) else { return };
         assert!(self.store.commit(&plan), "planned on what is there");
         let after = self.record();
@@ -231,6 +238,11 @@ fn a_member_that_is_away_is_waited_for_before_writes_stop() {
     let record = world.record();
     assert_eq!((record.mode, &record.left, &record.owed), (Mode::Strong, &nodes(&[3]), &vec![(NodeId(3), Epoch(1))]));
     assert_eq!(record.history.len(), 1);
+
+    // More copies cannot reach the writes that node 3 alone has.
+    world.admin(&Admin::SetCopies { name: name("e").unwrap(), copies: 2 });
+    assert_eq!((world.record().copies, world.record().late_holders()), (2, BTreeSet::from([NodeId(3)])));
+
     let forget = |node| Admin::Forget { name: name("e").unwrap(), node: NodeId(node) };
     assert!(plan(&world.store.view(), &forget(2), 0, &[]).is_err());
     world.store.admin(&forget(3)).unwrap();
@@ -246,6 +258,11 @@ fn with_copies_enough_a_switch_goes_on_without_a_member_and_waits_a_moment_for_i
     assert_eq!(world.record().fence(), None, "the third may be on its way");
     (0..4).for_each(|round| eventual(&mut world, 1 + round % 2, true));
     assert!(world.record().fence().is_some() || world.record().mode == Mode::Strong);
+
+    // The third member is owed, but the others have all acknowledged writes.
+    (0..4).for_each(|round| eventual(&mut world, 1 + round % 2, false));
+    let record = world.record();
+    assert_eq!((record.is_owed(NodeId(3)), record.late_holders()), (true, BTreeSet::new()));
 }
 
 /// The member could not get all writes in time, and the attempt would fail.
@@ -322,6 +339,7 @@ fn an_end_that_is_in_the_log_cannot_be_taken_back() {
         wall_ms: 0,
         round_trip: Duration::ZERO,
         short_attempts: true,
+        notes_drained: true,
         planted: None,
     };
     let said = |world: &World, node, report| {
