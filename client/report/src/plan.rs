@@ -166,7 +166,8 @@ impl Plan {
             );
             self.blocks.push(format!("{why}. --without does not help here. Clients can still write"));
         } else if fit.len() < self.needed {
-            let list = away.iter().chain(&self.without).map(ToString::to_string).collect::<Vec<_>>().join(",");
+            let list =
+                all.iter().filter(|node| !fit.contains(node)).map(ToString::to_string).collect::<Vec<_>>().join(",");
             self.blocks.push(format!(
                 "the switch would wait: {}. With copies = {}, these replicas may be the only ones with acknowledged \
                  writes. With --without {list}, the switch does not wait, and such writes are merged later",
@@ -325,6 +326,10 @@ impl Look<'_> {
         !self.excused(node) && self.why_not(node).is_none()
     }
 
+    fn is_cut_off(&self, node: NodeId) -> bool {
+        matches!(self.reports.get(&node), Some(Ok(report)) if report.cut_off_since_ms.is_some())
+    }
+
     fn problem(&self, node: NodeId) -> Option<&Problem> {
         self.reports.get(&node)?.as_ref().ok()?.write_stopper()
     }
@@ -337,6 +342,7 @@ impl Look<'_> {
     fn why_not(&self, node: NodeId) -> Option<&'static str> {
         match self.replicas.get(&node) {
             None => Some("cannot be reached"),
+            Some(_) if self.is_cut_off(node) => Some("is cut off from the majority"),
             Some(None) => Some("has no replica"),
             Some(Some(r)) if r.role == GroupRole::Failed => Some("has failed"),
             Some(Some(r)) if r.eventual.as_ref().is_some_and(|e| !e.whole) => {
@@ -402,11 +408,28 @@ impl Look<'_> {
         }
     }
 
+    /// Returns how far the members that take part are behind each other.
+    fn gathering_ms(&self) -> u64 {
+        let taking_part = Vec::from_iter(self.eventual().filter(|(node, _)| self.takes_part(*node)).map(|(_, e)| e));
+        let lag_ms = taking_part.iter().map(|status| status.lag_ms).max().unwrap_or(0);
+        if taking_part.len() == self.info.namespace.members.len() {
+            return lag_ms;
+        }
+
+        // The lag also counts the time for which another member is away, so the frontiers have to tell.
+        let mut times = BTreeMap::<NodeId, Vec<u64>>::new();
+        for (origin, hlc) in taking_part.iter().flat_map(|status| &status.frontier) {
+            times.entry(*origin).or_default().push(hlc.millis());
+        }
+        let distances = times.values().filter_map(|times| Some(times.iter().max()? - times.iter().min()?));
+        distances.max().unwrap_or(0).min(lag_ms)
+    }
+
     /// Estimates the duration from earlier switches of this namespace, or else from the round trip
     /// to the catalog.
     fn estimate(&self, to: Mode, round_trip: Duration) -> Estimate {
         let gathering_ms = match to {
-            Mode::Strong => self.eventual().map(|(_, e)| e.lag_ms).max().unwrap_or(0),
+            Mode::Strong => self.gathering_ms(),
             Mode::Eventual => 0,
         };
         let mut before: Vec<u64> = self
@@ -536,6 +559,25 @@ mod tests {
     }
 
     #[test]
+    fn a_member_that_is_cut_off_blocks_a_switch_to_strong_although_it_answers() {
+        let mut reports =
+            answers((1..=3).map(|node| Some(member(node, if node == 3 { 900 } else { 100 }))).collect());
+        reports.get_mut(&NodeId(3)).unwrap().as_mut().unwrap().cut_off_since_ms = Some(1);
+        let plan =
+            |without: &[NodeId]| Plan::new(&info(Mode::Eventual, 1), &reports, Mode::Strong, without, Duration::ZERO);
+
+        let blocks = plan(&[]).blocks.concat();
+        assert!(
+            blocks.contains("node 3 is cut off from the majority") && blocks.contains("--without 3,"),
+            "{blocks}"
+        );
+
+        // The others agree, so the outage adds no time.
+        let without = plan(&[NodeId(3)]);
+        assert_eq!((without.blocks, without.estimate.unwrap().gathering_ms), (Vec::new(), 0));
+    }
+
+    #[test]
     fn who_blocks_is_named_and_what_would_help() {
         // Copies, members away, members left out; what is in its way, and what is said besides.
         for (copies, away, without, block, note) in [
@@ -545,6 +587,7 @@ mod tests {
             (1, &[2], &[3], Some("--without does not help"), None),
             (1, &[], &[2, 3], Some("no majority"), None),
             (1, &[], &[9], Some("node 9 holds no replica"), None),
+            (1, &[3], &[9], Some("With --without 3, the switch"), None),
             (3, &[2, 3], &[], Some("only 1 of 3 replicas can take part"), None),
         ] {
             let plan = eventual(copies, away, without);
