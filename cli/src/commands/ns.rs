@@ -240,7 +240,7 @@ struct Shown<'a> {
     late: Option<&'a LateWrites>,
 }
 
-/// The late writes of all members, and the members that could not be asked.
+/// The late writes of all members, and the members that could not list theirs.
 #[derive(Serialize)]
 struct LateWrites {
     writes: Vec<Late>,
@@ -326,6 +326,9 @@ async fn late_writes(client: &Client, switches: &SwitchInfo) -> LateWrites {
     for (node, answer) in answers {
         match answer {
             Ok(writes) => {
+                if past::is_unlisted(switches, node, &writes) {
+                    late.unreachable.insert(node, past::UNLISTED.into());
+                }
                 let judge = async |write: LateWrite| {
                     let superseded = is_superseded(client, name, &write, deadline).await;
                     Late::of(node, write, superseded)
@@ -360,7 +363,7 @@ impl LateWrites {
             text += if self.unreachable.is_empty() {
                 "no late writes\n"
             } else {
-                "the nodes that answer have no late writes\n"
+                "the other nodes have no late writes\n"
             };
         } else {
             text += &past::render_late(&self.writes);
@@ -368,7 +371,10 @@ impl LateWrites {
         for (node, why) in &self.unreachable {
             let owed = switches.owed.iter().any(|(owed, _)| owed == node);
             let what = if owed { "may have late writes that are still missing" } else { "may have late writes" };
-            text += &format!("node {node} {what}, but cannot be reached ({why})\n");
+            text += &match why.as_str() {
+                past::UNLISTED => format!("node {node} {what}: {why}\n"),
+                _ => format!("node {node} {what}, but cannot be reached ({why})\n"),
+            };
         }
         text
     }

@@ -1,6 +1,8 @@
 //! Switches in the catalog: the one under way, earlier ones, and the late writes that they wait
 //! for.
 
+use std::collections::BTreeSet;
+
 use duet_client::SwitchInfo;
 use duet_proto::{
     BaseInfo, LateWrite, Mode, NodeId, SwitchPast, SwitchProgress, SwitchStep,
@@ -97,11 +99,28 @@ impl Owed {
         Owed { node: *node, epoch: epoch.0 }
     }
 
+    /// Returns the first entry of each member. A member that stays away gets another one with each switch to strong.
+    pub fn once_each(all: &[Owed]) -> impl Iterator<Item = &Owed> {
+        let mut seen = BTreeSet::new();
+        all.iter().filter(move |owed| seen.insert(owed.node))
+    }
+
     /// Says in one line which member it is.
     pub fn line(&self) -> String {
         let Owed { node, epoch } = self;
         format!("node {node} may still have late writes of epoch {epoch}; until they arrive, tombstones are kept")
     }
+}
+
+/// Explains [`is_unlisted`].
+pub const UNLISTED: &str = "the node answers, but lists its late writes only after it has learned of the switch";
+
+/// Returns whether a node may have late writes although its answer, `listed`, has none. A node that is cut off still serves the
+/// epoch that has ended, and so does not know that its writes are late.
+#[must_use]
+pub fn is_unlisted(switches: &SwitchInfo, node: NodeId, listed: &[LateWrite]) -> bool {
+    let is_owed = |write: &LateWrite| switches.owed.contains(&(node, write.stamp.epoch));
+    switches.owed.iter().any(|(owed, _)| *owed == node) && !listed.iter().any(is_owed)
 }
 
 impl Past {
@@ -176,7 +195,7 @@ pub fn render(info: &SwitchInfo) -> String {
         let keys = count(base.keys);
         text += &format!("\nepoch {} began with {keys} keys, digest {}\n", info.namespace.epoch, &digest[..8]);
     }
-    for owed in info.owed.iter().map(Owed::of) {
+    for owed in Owed::once_each(&Vec::from_iter(info.owed.iter().map(Owed::of))) {
         text += &format!("{}\n", owed.line());
     }
     if info.history.is_empty() {

@@ -260,7 +260,7 @@ impl Report {
             if let (Some(progress), Some(line)) = (&info.progress, &row.switching) {
                 self.notes.push(format!("namespace {} is being switched to {}: {line}", row.name, progress.to));
             }
-            for owed in &row.owed {
+            for owed in Owed::once_each(&row.owed) {
                 self.notes.push(format!("namespace {}: {}", row.name, owed.line()));
             }
         }

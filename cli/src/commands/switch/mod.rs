@@ -217,7 +217,7 @@ pub(crate) async fn forget(
         "This gives up all writes to {name} from epoch {} that only node {node} has, although they were \
          acknowledged. {returns}.\n{}.",
         late.unwrap_or(info.epoch),
-        alone(client, name, node, late.is_some()).await
+        alone(client, &before, node).await
     );
     if !yes {
         confirm(name, &what)?;
@@ -233,9 +233,14 @@ pub(crate) async fn forget(
 }
 
 /// Describes the writes that would be given up, as far as the node can be asked.
-async fn alone(client: &Client, name: &NamespaceName, node: NodeId, late: bool) -> String {
+async fn alone(client: &Client, switches: &SwitchInfo, node: NodeId) -> String {
+    let name = &switches.namespace.name;
+    let is_owed = switches.owed.iter().any(|(owed, _)| *owed == node);
     match client.admin().timeout(Duration::from_secs(2)).late(name.as_str(), node, COUNTED).await {
-        Ok(_) if !late => "The node answers and will deliver them by itself, unless its replica has failed".into(),
+        Ok(_) if !is_owed => "The node answers and will deliver them by itself, unless its replica has failed".into(),
+        Ok(late) if past::is_unlisted(switches, node, &late) => {
+            format!("Their number is unknown, because {}", past::UNLISTED)
+        }
         Ok(late) => {
             let waiting = late.iter().filter(|write| write.state == duet_proto::LateState::Waiting).count();
             format!(

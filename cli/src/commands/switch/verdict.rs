@@ -147,7 +147,7 @@ impl Verdict {
         if !self.left_out.is_empty() {
             text += &format!("completed without {}\n", nodes(&self.left_out));
         }
-        for owed in &self.owed {
+        for owed in Owed::once_each(&self.owed) {
             text +=
                 &format!("{}. If the node is lost for good: duet ns forget {namespace} {}\n", owed.line(), owed.node);
         }
