@@ -19,7 +19,7 @@ use duet_cli_common::{
 use duet_client::{Client, ClientError, DefaultQuota, EachNode, Namespace};
 use duet_proto::{
     Admin, ClusterName, Error, Freshness, Mode, NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy,
-    NodeId, Phase, Response, Retention, Role, WayInBug,
+    NodeId, Phase, Response, Retention, Role, WayInBug, content,
 };
 use duet_report::text::some_of;
 use duet_routing::Routed;
@@ -99,14 +99,15 @@ pub async fn run(client: &Client, args: &Backup, printer: Printer) -> Result<(),
     let topology = client.topology().await?;
     // A node that is cut off would tell old namespaces, permissions and quotas.
     let node = match args.local {
-        true => timeout(LOCAL_PATIENCE, current_node(client)).await.ok().and_then(Result::ok),
-        false => Some(current_node(client).await?),
+        true => current_node_if_any(client).await,
+        false => Some(current_node(client).await.map_err(with_advice)?),
     };
-    let all = if node.is_some() {
-        client.admin().namespaces().await?
-    } else {
-        say("warning: no node reaches a majority, so the backup may lack namespaces and writes");
-        topology.namespaces.clone()
+    let all = match node {
+        Some(_) => {
+            let answer = client.admin().routing().run_repeatable(node, Admin::ListNamespaces).await?;
+            content!(Namespaces)(answer.response).ok_or_else(unexpected)?
+        }
+        None => topology.namespaces.clone(),
     };
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&args.dir).map_err(about(&args.dir))?;
     if fs::read_dir(&args.dir).map_err(about(&args.dir))?.next().is_some() {
@@ -161,6 +162,25 @@ pub async fn run(client: &Client, args: &Backup, printer: Printer) -> Result<(),
         None => {}
     }
     printer.answer(&list, || list.render())
+}
+
+/// Returns a current node. Without one, it warns and returns `None`.
+async fn current_node_if_any(client: &Client) -> Option<NodeId> {
+    let why = match timeout(LOCAL_PATIENCE, current_node(client)).await {
+        Ok(Ok(node)) => return Some(node),
+        Ok(Err(error)) if error.is_denied() => "a client without any grant cannot ask the catalog",
+        _ => "no node reaches a majority",
+    };
+    say(format!("warning: {why}, so the backup may lack namespaces and writes"));
+    None
+}
+
+/// Adds the next step to the failure to find a current node.
+fn with_advice(error: ClientError) -> Failure {
+    let advice = if error.is_denied() { "; any grant suffices, too, and --local needs none" } else { "" };
+    let mut failure = Failure::from(error);
+    failure.message += advice;
+    failure
 }
 
 /// Returns the answer of the `current` node. Each node knows the quotas of all namespaces, but another one may be cut off. Without
@@ -231,10 +251,14 @@ async fn keep(
     };
     let (done, mut incomplete) =
         export_records(client, &export, info, current).await.map_err(|failure| failure.context(&info.name))?;
-    if let Some(check) = check.filter(|_| !incomplete)
-        && let Some(doubt) = check.end().await.map_err(of_namespace)?
-    {
-        say(format!("warning: {doubt}"));
+    let late_gap = match check {
+        // The records that could be saved matter more than a second reason.
+        Some(check) if incomplete => check.end().await.unwrap_or_default(),
+        Some(check) => check.end().await.map_err(of_namespace)?,
+        None => None,
+    };
+    if let Some(gap) = late_gap {
+        say(format!("warning: {gap}"));
         incomplete = true;
     }
     let members = u32::try_from(info.members.len()).unwrap_or(u32::MAX);
@@ -372,12 +396,8 @@ impl List {
     /// Names the namespaces that may lack acknowledged writes.
     pub(super) fn doubt(&self) -> Option<String> {
         let names = Vec::from_iter(self.namespaces.iter().filter(|kept| kept.incomplete).map(|kept| &kept.name));
-        let lacks_writes = (!names.is_empty()).then(|| {
-            format!(
-                "the backup is incomplete: too few replicas of {} answered, or late writes are missing",
-                some_of(&names)
-            )
-        });
+        let lacks_writes = (!names.is_empty())
+            .then(|| format!("the backup is incomplete: {} may lack acknowledged writes", some_of(&names)));
         lacks_writes.into_iter().chain(self.doubt_of_expiries()).reduce(|first, second| format!("{first}; {second}"))
     }
 

@@ -13,7 +13,7 @@ use duet_cli_common::{
     output::{Printer, counted, say, size},
 };
 use duet_client::{Client, ClientError, Element, Namespace};
-use duet_proto::{Epoch, NamespaceName, WayInBug};
+use duet_proto::{Epoch, Error, Mode, NamespaceName, WayInBug};
 use duet_report::text::{Text, escape, shorten, some_of, unescape};
 use duet_routing::Routed;
 use flate2::{Compression, write::GzEncoder};
@@ -129,9 +129,12 @@ pub async fn run(client: &Client, args: &Export, printer: Printer) -> Result<(),
         true => None,
         false => Some(LateWrites::ask_all(client, &args.namespace).await),
     };
-    if let Some(Ok(late)) = &catalog {
+    match &catalog {
         // A member that is cut off may still serve an eventual epoch that has ended.
-        namespace.routing().learn(&late.namespace);
+        Some(Ok(late)) => namespace.routing().learn(&late.namespace),
+        // It may also have missed that the namespace is closed.
+        Some(Err(ClientError::Cluster(denial @ Error::Denied(_)))) => return Err(denial.clone().into()),
+        _ => {}
     }
 
     let done = match export_file(namespace.clone(), args).await {
@@ -161,8 +164,10 @@ fn gap(namespace: &Namespace, catalog: Result<LateWrites, ClientError>) -> Optio
         // A cluster of this level cannot switch.
         Err(error) if error.needs_upgrade() => None,
         Err(error) if error.is_denied() => {
-            let has_switched = namespace.routing().epoch() > Epoch::FIRST;
-            has_switched.then(|| format!("{name} may lack late writes; {NEEDS_GRANT}"))
+            let routing = namespace.routing();
+            let has_never_switched = routing.mode() == Some(Mode::Strong) && routing.epoch() == Epoch::FIRST;
+            (!has_never_switched)
+                .then(|| format!("{name} may lack writes from before or after a switch; {NEEDS_GRANT}"))
         }
         Err(_) => {
             Some(format!("no node has reached a majority, so the export may lack writes to {name} on other nodes"))

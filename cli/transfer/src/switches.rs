@@ -62,8 +62,13 @@ impl LateWrites {
 
 /// Names the `holders` of late writes, if there are any.
 pub(crate) fn missing_late_writes(name: &NamespaceName, holders: &[NodeId]) -> Option<String> {
-    (!holders.is_empty())
-        .then(|| format!("{name} may lack late writes of {}, which a switch has left out", nodes(holders)))
+    (!holders.is_empty()).then(|| {
+        format!(
+            "{name} may lack late writes of {}, which a switch has left out (wait for them, or give them up with \
+             `duet ns forget`)",
+            nodes(holders)
+        )
+    })
 }
 
 /// The check whether the backup of a namespace lacks late writes. It asks the catalog before and after the records are read.

@@ -1,7 +1,11 @@
-//! Exports, backups and snapshots tell that late writes are missing.
+//! The commands tell that late writes are missing, although the node that has them does not know of the switch.
+
+use std::process::Stdio;
 
 use anyhow::{Result, ensure};
 use duet_processes::{Cluster, Relays, until, until_some};
+use duet_proto::Role;
+use serde_json::Value;
 
 use crate::commands::{refuse, run, succeed};
 
@@ -12,19 +16,59 @@ fn output_and_messages(cluster: &Cluster, command: &str) -> Result<(String, Stri
     Ok((String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?))
 }
 
-#[test]
-fn saved_files_tell_what_a_switch_has_left_out() -> Result<()> {
-    let relays = Relays::open(3)?;
+/// Returns a cluster whose namespace `shop` has become strong without node 3, which alone has the key `late`.
+fn switched_without_a_node(relays: &Relays) -> Result<Cluster> {
     let cluster = Cluster::start(relays.layout())?;
     succeed(&cluster, "ns create shop --mode eventual")?;
     succeed(&cluster, "put shop first 1 --copies 3")?;
 
-    // Node 3 alone has a write, and the others switch without it.
     relays.split(&[3]);
     succeed(&cluster, "put shop late 2 --only-nodes 3")?;
     let switch = "ns switch shop --to strong --without 3 --yes --only-nodes 1,2";
     until("the others have switched", || Ok(run(&cluster, switch)?.0 == 0))?;
     succeed(&cluster, "put shop newer 3 --only-nodes 1,2")?;
+    Ok(cluster)
+}
+
+#[test]
+fn a_cut_off_node_does_not_count_as_one_without_late_writes() -> Result<()> {
+    let relays = Relays::open(3)?;
+    let cluster = switched_without_a_node(&relays)?;
+
+    let shown = cluster.duet(None, &["--timeout", "20s", "--json", "ns", "show", "shop", "--late"])?.output()?;
+    let shown: Value = serde_json::from_slice(&shown.stdout)?;
+    ensure!(shown["late"]["unreachable"]["3"].is_string(), "{shown}");
+
+    let asked =
+        cluster.duet(None, &["--timeout", "20s", "ns", "forget", "shop", "3"])?.stdin(Stdio::null()).output()?;
+    let said = String::from_utf8(asked.stderr)?;
+    ensure!(!asked.status.success() && said.contains("number is unknown"), "{said}");
+    Ok(())
+}
+
+#[test]
+fn an_export_obeys_the_permissions_of_the_majority() -> Result<()> {
+    let relays = Relays::open(3)?;
+    let mut cluster = switched_without_a_node(&relays)?;
+    succeed(&cluster, "grant --closed --yes --only-nodes 1,2")?;
+    cluster.certify_client("app", Role::Client)?;
+
+    // The command connects to node 3 first, which would still answer with old data.
+    let mut export = cluster.duet(None, &["export", "shop", "-"])?;
+    export.env("DUET_ENDPOINTS", cluster.address(3)?);
+    export.env("DUET_CERT", cluster.path("app.pem")).env("DUET_KEY", cluster.path("app.key"));
+    let said = until_some("the catalog answers in time", || {
+        let said = String::from_utf8(export.output()?.stderr)?;
+        Ok((!said.contains("no node has reached a majority")).then_some(said))
+    })?;
+    ensure!(said.contains("permission denied"), "{said}");
+    Ok(())
+}
+
+#[test]
+fn saved_files_tell_what_a_switch_has_left_out() -> Result<()> {
+    let relays = Relays::open(3)?;
+    let cluster = switched_without_a_node(&relays)?;
 
     // An export comes from the majority, and names the gap.
     let (records, said) = until_some("the catalog answers in time", || {
@@ -44,6 +88,10 @@ fn saved_files_tell_what_a_switch_has_left_out() -> Result<()> {
     refuse(&cluster, &format!("snapshot save {file}"), 5, "late writes of node 3")?;
     let (_, said) = output_and_messages(&cluster, &format!("snapshot verify {file}.incomplete"))?;
     ensure!(said.contains("incomplete: shop may lack writes of node 3"), "{said}");
+
+    // With --local, the other replicas of a strong namespace are no gap.
+    let (_, said) = output_and_messages(&cluster, &format!("snapshot save {file} --local --only-nodes 1,2"))?;
+    ensure!(!said.contains("may lack writes of"), "{said}");
 
     relays.heal();
     until("the export is whole, and has no warning", || {

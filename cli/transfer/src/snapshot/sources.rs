@@ -51,16 +51,17 @@ async fn confirm(client: &Client, node: NodeId) -> Result<NodeId, ClientError> {
     client.admin().routing().run_repeatable(Some(node), Admin::ListNamespaces).await.map(|_| node)
 }
 
-/// Returns one of several errors. The answer of a node says more than the silence of another one.
+/// Returns one of several errors. The answer of a node says more than the silence of another one, and a lack of
+/// permission says more than a lack of quorum.
 pub(super) fn most_telling(errors: Vec<ClientError>) -> ClientError {
-    errors.into_iter().max_by_key(|error| error.cluster().is_some()).unwrap_or_else(unexpected)
+    errors.into_iter().max_by_key(|error| (error.cluster().is_some(), error.is_denied())).unwrap_or_else(unexpected)
 }
 
 /// Names the members whose acknowledged writes a saved namespace may lack. With two copies, each write of one missing member is
 /// also on a covered one.
 pub(super) fn missing_writes(saved: &SavedNamespace, copies: u32) -> Option<String> {
-    // A strong capture without a quorum covers no member, and the user has accepted that.
-    let is_local = saved.mode == Mode::Strong && saved.covers.is_empty();
+    // A strong capture without a quorum covers only its source, and the user has accepted that.
+    let is_local = saved.mode == Mode::Strong && saved.covers.iter().all(|node| *node == saved.source);
     let lacks_writes = !is_local && saved.may_lack.len() >= copies.max(1) as usize;
     lacks_writes.then(|| format!("{} may lack writes of {}", saved.name, nodes(&saved.may_lack)))
 }
