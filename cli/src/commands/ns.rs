@@ -326,7 +326,7 @@ async fn late_writes(client: &Client, switches: &SwitchInfo) -> LateWrites {
     for (node, answer) in answers {
         match answer {
             Ok(writes) => {
-                if past::is_unlisted(switches, node, &writes) {
+                if past::is_unlisted(&switches.owed, node, &writes) {
                     late.unreachable.insert(node, past::UNLISTED.into());
                 }
                 let judge = async |write: LateWrite| {

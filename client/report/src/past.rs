@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use duet_client::SwitchInfo;
 use duet_proto::{
-    BaseInfo, LateWrite, Mode, NodeId, SwitchPast, SwitchProgress, SwitchStep,
+    BaseInfo, Epoch, LateWrite, Mode, NodeId, SwitchPast, SwitchProgress, SwitchStep,
     readable::{count, moment, span},
 };
 use serde::Serialize;
@@ -95,7 +95,7 @@ impl Base {
 }
 
 impl Owed {
-    pub fn of((node, epoch): &(NodeId, duet_proto::Epoch)) -> Owed {
+    pub fn of((node, epoch): &(NodeId, Epoch)) -> Owed {
         Owed { node: *node, epoch: epoch.0 }
     }
 
@@ -115,12 +115,11 @@ impl Owed {
 /// Explains [`is_unlisted`].
 pub const UNLISTED: &str = "the node answers, but lists its late writes only after it has learned of the switch";
 
-/// Returns whether a node may have late writes although its answer, `listed`, has none. A node that is cut off still serves the
-/// epoch that has ended, and so does not know that its writes are late.
+/// Returns whether a node may have late writes of an epoch that its answer, `listed`, lacks. A node that is cut off still serves
+/// the epoch that has ended, and so does not know that its writes are late.
 #[must_use]
-pub fn is_unlisted(switches: &SwitchInfo, node: NodeId, listed: &[LateWrite]) -> bool {
-    let is_owed = |write: &LateWrite| switches.owed.contains(&(node, write.stamp.epoch));
-    switches.owed.iter().any(|(owed, _)| *owed == node) && !listed.iter().any(is_owed)
+pub fn is_unlisted(owed: &[(NodeId, Epoch)], node: NodeId, listed: &[LateWrite]) -> bool {
+    owed.iter().any(|(of, epoch)| *of == node && listed.iter().all(|write| write.stamp.epoch != *epoch))
 }
 
 impl Past {
@@ -268,5 +267,17 @@ mod tests {
         assert_eq!((Past::of(&past).took_ms, Past::of(&past).stopped_ms), (3500, 0));
         let sealed = Past::of(&SwitchPast { sealed_ms: 4400, ..past });
         assert_eq!(sealed.stopped_ms, 100);
+    }
+
+    #[test]
+    fn the_list_of_one_epoch_does_not_stand_for_a_later_one() {
+        let node = NodeId(3);
+        let stamp = duet_proto::Stamp { epoch: Epoch(1), ..Default::default() };
+        let listed = [LateWrite { key: "k".into(), stamp, tombstone: false, state: duet_proto::LateState::Brought }];
+
+        assert!(is_unlisted(&[(node, Epoch(1))], node, &[]));
+        assert!(!is_unlisted(&[(node, Epoch(1)), (NodeId(2), Epoch(3))], node, &listed));
+        // The node was cut off again, and has missed the next switch.
+        assert!(is_unlisted(&[(node, Epoch(1)), (node, Epoch(3))], node, &listed));
     }
 }

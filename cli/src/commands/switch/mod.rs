@@ -238,7 +238,7 @@ async fn alone(client: &Client, switches: &SwitchInfo, node: NodeId) -> String {
     let is_owed = switches.owed.iter().any(|(owed, _)| *owed == node);
     match client.admin().timeout(Duration::from_secs(2)).late(name.as_str(), node, COUNTED).await {
         Ok(_) if !is_owed => "The node answers and will deliver them by itself, unless its replica has failed".into(),
-        Ok(late) if past::is_unlisted(switches, node, &late) => {
+        Ok(late) if past::is_unlisted(&switches.owed, node, &late) => {
             format!("Their number is unknown, because {}", past::UNLISTED)
         }
         Ok(late) => {
