@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use duet_processes::Cluster;
+use serde_json::Value;
 
 /// Runs a command whose arguments have no spaces. Returns its exit code, and all that it has printed.
 pub(crate) fn run(cluster: &Cluster, command: &str) -> Result<(i32, String)> {
@@ -9,6 +10,12 @@ pub(crate) fn run(cluster: &Cluster, command: &str) -> Result<(i32, String)> {
     let output = cluster.duet(None, &arguments)?.output()?;
     let text = if output.status.success() { output.stdout } else { output.stderr };
     Ok((output.status.code().context("killed")?, String::from_utf8(text)?))
+}
+
+/// Returns the JSON document of a command, whatever its exit code is.
+pub(crate) fn document(cluster: &Cluster, command: &str) -> Result<Value> {
+    let output = cluster.duet(None, &["--json", "--timeout", "20s"])?.args(command.split(' ')).output()?;
+    serde_json::from_slice(&output.stdout).with_context(|| format!("{command}: {output:?}"))
 }
 
 /// Runs commands that must succeed and print this.

@@ -12,16 +12,10 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use tempfile::TempDir;
 
-use crate::commands::{expect, refuse, run, succeed};
-
-/// Returns the JSON document of a command, whatever its exit code is.
-fn document(cluster: &Cluster, command: &str) -> Result<Value> {
-    let output = cluster.duet(None, &["--json", "--timeout", "20s"])?.args(command.split(' ')).output()?;
-    serde_json::from_slice(&output.stdout).with_context(|| format!("{command}: {output:?}"))
-}
+use crate::commands::{document, expect, refuse, run, succeed};
 
 /// Runs a write on node 3, and returns its ticket.
 fn defer(cluster: &Cluster, command: &str) -> Result<String> {

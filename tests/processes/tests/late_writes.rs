@@ -1,13 +1,10 @@
 //! The commands tell that late writes are missing, although the node that has them does not know of the switch.
 
-use std::process::Stdio;
-
 use anyhow::{Result, ensure};
 use duet_processes::{Cluster, Relays, until, until_some};
 use duet_proto::Role;
-use serde_json::Value;
 
-use crate::commands::{refuse, run, succeed};
+use crate::commands::{document, refuse, run, succeed};
 
 /// Runs a command that must succeed. Returns its output and its messages.
 fn output_and_messages(cluster: &Cluster, command: &str) -> Result<(String, String)> {
@@ -35,15 +32,10 @@ fn a_cut_off_node_does_not_count_as_one_without_late_writes() -> Result<()> {
     let relays = Relays::open(3)?;
     let cluster = switched_without_a_node(&relays)?;
 
-    let shown = cluster.duet(None, &["--timeout", "20s", "--json", "ns", "show", "shop", "--late"])?.output()?;
-    let shown: Value = serde_json::from_slice(&shown.stdout)?;
+    let shown = document(&cluster, "ns show shop --late")?;
     ensure!(shown["late"]["unreachable"]["3"].is_string(), "{shown}");
 
-    let asked =
-        cluster.duet(None, &["--timeout", "20s", "ns", "forget", "shop", "3"])?.stdin(Stdio::null()).output()?;
-    let said = String::from_utf8(asked.stderr)?;
-    ensure!(!asked.status.success() && said.contains("number is unknown"), "{said}");
-    Ok(())
+    refuse(&cluster, "ns forget shop 3", 2, "number is unknown")
 }
 
 #[test]
