@@ -1,7 +1,12 @@
 //! Files that people bring to `duet import`, in the forms of the tools that write them: each gives
 //! the right records, or a refusal that stores nothing and names the way.
 
-use std::{fs, io::Write, path::Path};
+use std::{
+    fs,
+    io::Write,
+    path::Path,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use assert_cmd::Command;
 use flate2::{Compression, write::GzEncoder};
@@ -52,6 +57,15 @@ fn refuses(name: &str, text: impl AsRef<[u8]>, options: &[&str], why: &[&str]) {
     }
 }
 
+/// Returns the TTL of each record, in whole hours.
+fn ttls(name: &str, text: &str, options: &[&str]) -> Vec<Option<u64>> {
+    let before = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
+    let ended = try_import(name, text, options);
+    assert_eq!(ended.code, Some(0), "{name}: {}", ended.err);
+    let expiry = |line: &str| line.parse::<serde_json::Value>().unwrap()["expires_ms"].as_u64();
+    ended.out.lines().map(|line| expiry(line).map(|at| (at - before) / 3_600_000)).collect()
+}
+
 fn gzip(text: &[u8]) -> Vec<u8> {
     let mut file = GzEncoder::new(Vec::new(), Compression::default());
     file.write_all(text).unwrap();
@@ -61,6 +75,8 @@ fn gzip(text: &[u8]) -> Vec<u8> {
 fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
     format!("\u{feff}{text}").encode_utf16().flat_map(unit).collect()
 }
+
+const NO_HEADING: &[&str] = &["--no-heading"];
 
 const CITIES: [(&str, &str); 2] = [("oslo", "Blåbær & 7"), ("rome", "a \"quoted\" word")];
 
@@ -127,8 +143,7 @@ fn exports_of_other_stores_are_read() {
     assert!(try_import("kv.jsonl", consul.join("\n"), &[]).err.contains("1 key has flags, which Duet does not keep"));
     let api = "[{\"LockIndex\":0,\"Key\":\"a\",\"Flags\":0,\"Value\":\"MQ==\",\"CreateIndex\":5},{\"Key\":\"b\",\"Flags\":0,\"Value\":null}]";
     reads("api.json", api, &[], &[("a", "1"), ("b", "")]);
-    reads("kv.jsonl", "{\"key\":\"a\",\"value\":\"MQ==\",\"flags\":\"0\"}", &[], &[("a", "1")]);
-    refuses("kv.jsonl", "{\"key\":\"a\",\"value\":\"not encoded\",\"flags\":0}", &[], &["key a", "base64", "jq"]);
+    refuses("kv.jsonl", "{\"key\":\"a\",\"flags\":0,\"value\":\"not encoded\"}", &[], &["key a", "base64", "jq"]);
 
     let etcd = "{\"header\":{\"revision\":8},\"kvs\":[{\"key\":\"L2E=\",\"create_revision\":2,\"mod_revision\":2,\"version\":1,\
                 \"value\":\"b25lCnR3bw==\",\"lease\":55},{\"key\":\"L2I=\",\"create_revision\":3,\"mod_revision\":3,\"version\":1}],\
@@ -138,7 +153,7 @@ fn exports_of_other_stores_are_read() {
     assert!(try_import("etcd.json", etcd, &[]).err.contains("1 key has a lease"));
     reads("none.json", "{\"header\":{\"revision\":8}}", &[], &[]);
     let limited = etcd.replace("\"count\"", "\"more\":true,\"count\"");
-    assert!(try_import("etcd.json", limited, &[]).err.contains("does not have all keys"));
+    refuses("etcd.json", limited, &[], &["only the first keys"]);
     refuses(
         "keys.json",
         "{\"header\":{},\"kvs\":[{\"key\":\"L2E=\",\"mod_revision\":2}],\"count\":1}",
@@ -149,13 +164,10 @@ fn exports_of_other_stores_are_read() {
     let dump = |key: &str, ttl: i32, kind: &str, value: &str| {
         format!("{{\"db\":0,\"key\":\"{key}\",\"ttl\":{ttl},\"type\":\"{kind}\",\"value\":{value},\"size\":1}}\n")
     };
-    let strings = dump("a", -1, "string", "\"1\"") + &dump("b", 60, "string", "\"2\"");
-    reads("redis.json", &strings, &[], &[("a", "1"), ("b", "2")]);
-    assert!(
-        try_import("redis.json", &strings, &[]).err.contains("1 key has an expiry time, which Duet does not keep")
-    );
+    let strings = dump("a", -1, "string", "\"1\"") + &dump("b", 3600, "string", "\"2\"");
+    assert_eq!(ttls("redis.json", &strings, &[]), [None, Some(1)]);
     let list = strings.clone() + &dump("jobs", -1, "list", "[\"x\"]");
-    refuses("redis.json", list, &[], &["line 3", "key jobs is a list", "{key, value: (.value | tostring)}"]);
+    refuses("redis.json", list, &[], &["line 3", "key jobs is a list", "{key, ttl, value: (.value | tostring)}"]);
     let other = strings + &dump("c", -1, "string", "\"3\"").replace("\"db\":0", "\"db\":1");
     refuses("redis.json", other, &[], &["another database", "select(.db == 0)"]);
 
@@ -219,25 +231,28 @@ fn csv_is_read_with_any_common_separator() {
                 cells.iter().map(|(key, value)| quoted(key) + separator + &quoted(value) + end).collect();
             let heading = format!("Key{separator}Value{end}");
             for name in ["a.csv", "a.CSV"] {
-                reads(name, rows.concat(), &[], &cells);
+                reads(name, rows.concat(), NO_HEADING, &cells);
                 reads(name, format!("\u{feff}{heading}{}", rows.concat()), &[], &cells);
                 reads(name, utf16(&format!("{heading}{}", rows.concat()), u16::to_le_bytes), &[], &cells);
-                reads(name, format!("sep={separator}{end}{}", rows.concat()), &[], &cells);
-                reads(name, gzip(rows.concat().as_bytes()), &[], &cells);
+                reads(name, format!("sep={separator}{end}{}", rows.concat()), NO_HEADING, &cells);
+                reads(name, gzip(rows.concat().as_bytes()), NO_HEADING, &cells);
             }
-            let piped = duet(&["import", "shop", "-", "--dry-run", "--format", "csv"], rows.concat().as_bytes());
+            let piped = duet(
+                &["import", "shop", "-", "--dry-run", "--format", "csv", "--no-heading"],
+                rows.concat().as_bytes(),
+            );
             assert_eq!((piped.code, piped.out), (Some(0), records(&cells)), "{}", piped.err);
         }
     }
-    reads("a.csv", "a;1;;\n;;;\n\nb;;;\n", &[], &[("a", "1"), ("b", "")]);
-    reads("a.list", "a:1\nb:2\n", &["--delimiter", ":"], &[("a", "1"), ("b", "2")]);
-    reads("a.csv", "1,ann,x\n2,bo,y\n", &["--columns", "2,1"], &[("ann", "1"), ("bo", "2")]);
+    reads("a.csv", "a;1;;\n;;;\n\nb;;;\n", NO_HEADING, &[("a", "1"), ("b", "")]);
+    reads("a.list", "a:1\nb:2\n", &["--delimiter", ":", "--no-heading"], &[("a", "1"), ("b", "2")]);
+    reads("a.csv", "1,ann,x\n2,bo,y\n", &["--columns", "2,1", "--no-heading"], &[("ann", "1"), ("bo", "2")]);
     let columns = "id;Value;note;Key\n1;ann;;a\n2;bo;x;b\n";
-    reads("a.csv", columns, &[], &[("a", "ann"), ("b", "bo")]);
-    refuses("a.csv", columns.to_owned() + "3;c;d;e;f\n", &[], &["line 4", "5 columns"]);
+    reads("a.csv", columns, &["--columns", "4,2"], &[("a", "ann"), ("b", "bo")]);
+    refuses("a.csv", columns.to_owned() + "3;c;d;e;f\n", &["--columns", "4,2"], &["line 4", "5 columns"]);
     reads("a.csv", "key, value\na, 1 x\nb, \n   \nc,\"2\"\n", &[], &[("a", "1 x"), ("b", ""), ("c", "2")]);
-    reads("a.csv", "a, 1\nb, 2\n", &[], &[("a", "1"), ("b", "2")]);
-    reads("a.csv", "a, 1\nb,2\n", &[], &[("a", " 1"), ("b", "2")]);
+    reads("a.csv", "a, 1\nb, 2\n", NO_HEADING, &[("a", "1"), ("b", "2")]);
+    reads("a.csv", "a, 1\nb,2\n", NO_HEADING, &[("a", " 1"), ("b", "2")]);
     refuses("a.csv", "a, \"1\"\n", &[], &["line 1", "space before a quote", "skipinitialspace"]);
     refuses("a.csv", "a,1\nb,2,3\n", &[], &["line 2", "the row of b has 3 columns", "--columns 1,2"]);
     refuses("a.csv", "a;1;x\nb;2;y\n", &[], &["line 1", "the row of a has 3 columns"]);
@@ -262,42 +277,47 @@ fn a_first_row_that_may_be_a_heading_is_asked_about() {
 }
 
 #[test]
+fn only_a_row_like_the_others_is_certainly_a_record() {
+    for (name, separator) in [("a.csv", ","), ("a.tsv", "\t")] {
+        let file = |rows: &str| rows.replace(',', separator);
+        for rows in [
+            "username,email\nada,a@example.org\n",
+            "ID,Name\nada,Ada\n",
+            "country,2024\nnorway,5\n",
+            "Stock,\n,\na,1\n",
+        ] {
+            refuses(name, file(rows), &[], &["line 1", "--heading", "--no-heading"]);
+        }
+        reads(name, file("Key,Value\ncolour,blue\n"), &[], &[("colour", "blue")]);
+        reads(name, file("value,key\n1,a\n"), &[], &[("a", "1")]);
+        reads(name, file("order-9,open\norder-10,paid\n"), &[], &[("order-9", "open"), ("order-10", "paid")]);
+        reads(name, file("price/tea,4\nprice/pie,5\n"), &[], &[("price/tea", "4"), ("price/pie", "5")]);
+    }
+    refuses("a.tsv", "key\tvalue\n", &["--format", "tsv"], &["--heading", "--no-heading"]);
+}
+
+#[test]
 fn tabs_separate_what_duet_and_what_spreadsheets_write() {
     // An export of Duet.
-    reads(
-        "a.tsv",
-        "a\tone\\ntwo\nkey\tvalue\nq\t\"text\"\n",
-        &[],
-        &[("a", "one\ntwo"), ("key", "value"), ("q", "\"text\"")],
-    );
-    reads("a.tsv", "key\tvalue\n", &[], &[("key", "value")]);
-    reads("a.tsv", "\u{feff}a\t1\r\n\r\nb\t2", &[], &[("a", "1"), ("b", "2")]);
+    let exported = [("a", "one\ntwo"), ("key", "value"), ("q", "\"text\"")];
+    reads("a.tsv", "a\tone\\ntwo\nkey\tvalue\nq\t\"text\"\n", &["--format", "tsv"], &exported);
+    reads("a.tsv", "\u{feff}a\t1\r\n\r\nb\t 2", NO_HEADING, &[("a", "1"), ("b", " 2")]);
+    reads("a.tsv", "key\tx\tvalue\na\t\t1\\n\n", &["--format", "tsv", "--columns", "1,3"], &[("a", "1\n")]);
+
     // Spreadsheets.
     reads("a.txt", utf16("key\tvalue\r\nname\tKäse\r\n", u16::to_le_bytes), &[], &[("name", "Käse")]);
-    reads("a.txt", "path\tC:\\temp\\new\r\n", &[], &[("path", "C:\\temp\\new")]);
-    reads(
-        "a.txt",
-        "note\t\"say \"\"hi\"\"\"\nb\t\"two\nlines\"\n",
-        &[],
-        &[("note", "say \"hi\""), ("b", "two\nlines")],
-    );
-    reads("a.tsv", "a\t1\t\t\n\t\t\n  \nb\t2\t\t\n", &[], &[("a", "1"), ("b", "2")]);
-    reads("a.txt", "\"a\tb\"\t1\nc\t2\n", &[], &[("a\tb", "1"), ("c", "2")]);
-    reads("a.tsv", "value\tkey\n1\ta\n", &["--columns", "2,1"], &[("a", "1")]);
+    let quoted = "note\t\"say \"\"hi\"\"\"\nb\t\"two\nlines\"\n";
+    reads("a.txt", quoted, NO_HEADING, &[("note", "say \"hi\""), ("b", "two\nlines")]);
+    reads("a.tsv", "a\t1\t\t\n\t\t\n  \nb\t2\t\t\n", NO_HEADING, &[("a", "1"), ("b", "2")]);
+    reads("a.txt", "\"a\tb\"\t1\nc\t2\n", NO_HEADING, &[("a\tb", "1"), ("c", "2")]);
+
     // It cannot be told.
-    for (name, separator) in [("a.tsv", "\t"), ("a.csv", ",")] {
-        let titled = format!("Stock list{separator}\n{separator}\na{separator}1\n");
-        refuses(name, &titled, &[], &["line 1", "title", "--heading"]);
-        reads(name, &titled, &["--heading"], &[("a", "1")]);
-        reads(name, &titled, &["--no-heading"], &[("Stock list", ""), ("a", "1")]);
-        reads(name, format!("flag{separator}\na{separator}1\n"), &[], &[("flag", ""), ("a", "1")]);
+    for value in ["CORP\\tom\n", "C:\\temp\\new\r\n", "\\d+\n", "\"text\"\n"] {
+        refuses("a.txt", format!("a\t{value}"), NO_HEADING, &["line 1", "--format csv", "--format tsv"]);
     }
-    refuses("a.tsv", "value\tkey\n1\ta\n", &[], &["line 1", "--columns 2,1"]);
-    refuses("a.tsv", "a\t1\0\n", &[], &["line 1", "zero byte"]);
-    refuses("a.tsv", "path\tC:\\temp\\new\n", &[], &["line 1", "--format csv", "--format tsv"]);
-    refuses("a.tsv", "a\t\\d+\n", &[], &["line 1", "--format csv"]);
-    reads("a.tsv", "path\tC:\\temp\n", &["--format", "csv"], &[("path", "C:\\temp")]);
+    reads("a.tsv", "path\tC:\\temp\n", &["--format", "csv", "--no-heading"], &[("path", "C:\\temp")]);
     reads("a.tsv", "path\tC:\\temp\n", &["--format", "tsv"], &[("path", "C:\temp")]);
+    refuses("a.tsv", "a\t1\0\n", &[], &["line 1", "zero byte"]);
     refuses("a.tsv", "a\t1\t2\n", &[], &["line 1", "3 columns", "--columns"]);
     refuses("a.txt", b"a\tK\xe4se\r\n", &[], &["line 1", "iconv -f WINDOWS-1252"]);
     // etcdctl without -w json.
@@ -305,9 +325,49 @@ fn tabs_separate_what_duet_and_what_spreadsheets_write() {
 }
 
 #[test]
+fn a_ttl_is_kept_wherever_the_file_has_it() {
+    for field in [r#""ttl":7200"#, r#""TTL":"2h""#, r#""ttl_ms":7200000"#] {
+        assert_eq!(ttls("a.jsonl", &format!(r#"{{"key":"a","value":"1",{field}}}"#), &[]), [Some(2)], "{field}");
+    }
+    for (name, separator) in [("a.csv", ","), ("a.tsv", "\t")] {
+        let file = |rows: &str| rows.replace(',', separator);
+        assert_eq!(ttls(name, &file("key,ttl,value\na,3600,1\nb,,2\nc,-1,3\n"), &[]), [Some(1), None, None]);
+        assert_eq!(ttls(name, &file("id,name,ttl\na,1,3h\n"), &["--columns", "1,2", "--heading"]), [Some(3)]);
+        let timed = try_import(name, file("key,value,expires_ms\na,1,4102444800000\n"), &[]);
+        assert_eq!(timed.out, "{\"key\":\"a\",\"value\":\"1\",\"expires_ms\":4102444800000}\n");
+        refuses(name, file("key,value,expires_ms\na,1,4102444800\n"), &[], &["line 2", "another unit"]);
+    }
+    for field in [r#""ttl":0"#, r#""ttl":1900000000"#, r#""ttl":"soon""#, r#""ttl":5,"expires_ms":4102444800000"#] {
+        refuses("a.jsonl", format!(r#"{{"key":"a","value":"1",{field}}}"#), &[], &["line 1", "expires_ms"]);
+    }
+}
+
+#[test]
+fn no_field_or_column_is_dropped_silently() {
+    for field in [r#""flags":["beta"]"#, r#""flags":1"#, r#""expires":"tomorrow""#, r#""type":"switch""#] {
+        let name = field.split(':').next().unwrap();
+        refuses("a.jsonl", format!(r#"{{"key":"dark","value":"true",{field}}}"#), &[], &["line 1", name]);
+    }
+    refuses("a.json", r#"{"entries":[],"users":["ada"]}"#, &[], &["\"users\""]);
+
+    let noted = "key,note,value\na,new,1\n";
+    refuses("a.csv", noted, &[], &["\"note\"", "--columns 1,3"]);
+    refuses("a.tsv", noted.replace(',', "\t"), &["--format", "tsv"], &["3 columns"]);
+    assert!(try_import("a.csv", noted, &["--columns", "1,3"]).err.contains("leaves out these columns: 2"));
+}
+
+#[test]
+fn one_object_is_a_list_of_settings() {
+    let numbers = r#"{"port":5432,"tls":true,"id":9007199254740993}"#;
+    reads("a.json", numbers, &[], &[("port", "5432"), ("tls", "true"), ("id", "9007199254740993")]);
+    reads("a.json", r#"{"header":"Welcome","more":"Read"}"#, &[], &[("header", "Welcome"), ("more", "Read")]);
+    refuses("a.json", r#"{"name":"tea","version":1.10}"#, &[], &["key version", "put it in quotes"]);
+}
+
+#[test]
 fn settings_are_read_where_all_programs_agree() {
-    let text = "# of the shop, level=test\nNAME=\"Corner Shop\"\nexport PORT=8080\nURL=https://a.example/?a=1&b=2\nMOTTO=\n\
-                DIR=C:\\temp\\new\nHASH='a $1 #b'\r\n";
+    let text = "# of the shop, level=test\nNAME=\"Corner Shop\"\nexport PORT=8080 # web\nURL=https://a.example/?a=1&b=2\n\
+                MOTTO=\nDIR='C:\\temp\\new'\nHASH='a $1 #b'\r\nPEM=\"one\r\ntwo\\n\"\nPRICE=\"\\$5\"";
     let settings = [
         ("NAME", "Corner Shop"),
         ("PORT", "8080"),
@@ -315,14 +375,32 @@ fn settings_are_read_where_all_programs_agree() {
         ("MOTTO", ""),
         ("DIR", "C:\\temp\\new"),
         ("HASH", "a $1 #b"),
+        ("PEM", "one\ntwo\n"),
+        ("PRICE", "$5"),
     ];
     for name in [".env", "app.env", ".env.local"] {
         reads(name, text, &[], &settings);
     }
     reads("settings", text, &["--format", "env"], &settings);
-    for unclear in ["A=$HOME", "A=\"a\\nb\"", "A=1 # one", "A= 1", "A=it's", "A=\"two", "A", "1A=2", "A B=2"] {
-        refuses(".env", format!("B=1\n{unclear}\n"), &[], &["line 2"]);
+    reads(".env", "A=1\rB=2\r", &[], &[("A", "1"), ("B", "2")]);
+
+    let variables = ["A=$HOME", "A=\"${B}\"", "A=$$"];
+    let unquoted = ["A=it's", "A=C:\\new", "A=#fff", "A={\"a\":1}", "A=a b", "A=1  # it's\nC=2  # it's"];
+    for unclear in [&variables[..], &unquoted, &["A=\"two", "A", "1A=2", "A B=2"]].concat() {
+        refuses(".env", format!("B='1\n'\n\n# next\n{unclear}\n"), &[], &["line 5"]);
     }
+}
+
+#[test]
+fn properties_are_read_as_java_reads_them() {
+    let long = "ä€".repeat(200);
+    let text = format!("! shop\nname = K\\u00e4se\nopening\\ hours: 9\\:00 \\\n   to 18\nlong={long}\n");
+    let settings = [("name", "Käse"), ("opening hours", "9:00 to 18"), ("long", &long)];
+    reads("app.properties", &text, &[], &settings);
+    reads("app.conf", &text, &["--format", "properties"], &settings);
+    refuses("app.properties", &text, &["--delimiter", "="], &["leave out --delimiter"]);
+    refuses("app.properties", "a=1\nb=\\u12\n", &[], &["line 2"]);
+    refuses("app.properties", b"a=1\nb=K\xe4se\n", &[], &["line 2", "iconv", "--format properties"]);
 }
 
 #[test]
@@ -330,6 +408,7 @@ fn files_that_are_no_text_are_named() {
     refuses("a.xlsx", b"PK\x03\x04\x14\0", &[], &["spreadsheet", "CSV"]);
     refuses("a.jsonl.zst", b"\x28\xb5\x2f\xfd\x04", &[], &["zstdcat ", "| duet import shop -"]);
     refuses("a.jsonl", b"{\0\"\0", &[], &["iconv -f UTF-16LE"]);
+    refuses("a.env", b"\xff\xfeA\0=\0\0\xd8\n\0", &[], &["not valid UTF-16"]);
     refuses("a.txt", "╭────╮\n│ Contents │\n", &[], &["nats kv get"]);
     let mut cut = gzip(b"{\"key\":\"a\",\"value\":\"1\"}\n");
     cut.truncate(20);
@@ -370,10 +449,11 @@ fn the_named_commands_lead_to_the_records() {
     );
     lead("a.json", b"[{\"key\":\"a\",\"value\":[1]}]", &[("a", "[1]")]);
     lead("a.json", b"{\"db\":0,\"key\":\"a\",\"ttl\":-1,\"type\":\"list\",\"value\":[\"x\"]}", &[("a", "[\"x\"]")]);
-    lead("a.csv", b"\xe4;\x80\n", &[("ä", "€")]);
-    lead("a.csv", b"a; \"1; 2\"\n", &[("a", "1; 2")]);
+    lead("a.csv", b"key;value\n\xe4;\x80\n", &[("ä", "€")]);
+    lead("a.csv", b"key;value\na; \"1; 2\"\n", &[("a", "1; 2")]);
     lead("a.json", b"[{\"key\":\"a\",\"value\":null},{\"key\":\"b\",\"value\":\"1\"}]", &[("b", "1")]);
-    lead("a.txt", b"\xe4\tC:\\Data\r\n", &[("ä", "C:\\Data")]);
+    lead("a.txt", b"key\tvalue\r\n\xe4\tC:\\Data\r\n", &[("ä", "C:\\Data")]);
+    lead("a.json", br#"[{"key":"a","value":"1","my note":"x"}]"#, &[("a", "1")]);
     lead("a.env", b"A='\xe4'\n", &[("A", "ä")]);
     lead("a.jsonl", &utf16("{\"key\":\"a\",\"value\":\"1\"}", u16::to_le_bytes)[2..], &[("a", "1")]);
 }
@@ -393,7 +473,7 @@ fn a_field_of_duet_is_understood_or_refused() {
     let marked = login(r#"4102444800000,"may_expire_early":true"#);
     assert_eq!(try_import("a.jsonl", marked.clone(), &[]).out, marked + "\n");
     reads("a.jsonl", login("null"), &[], &[("login", "v")]);
-    for end in [r#""2100-01-01T00:00:00Z""#, "-1", "true", "[]"] {
+    for end in [r#""2100-01-01T00:00:00Z""#, "-1", "true", "[]", "4102444800", "4102444800000000"] {
         refuses("a.jsonl", login(end), &[], &["line 1", "expires_ms", "milliseconds since 1970"]);
     }
     for (fields, advice) in [

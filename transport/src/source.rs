@@ -6,7 +6,6 @@
 //! error names the command that helps.
 
 use std::{
-    borrow::Cow,
     fmt::Display,
     fs::File,
     io::{self, Read},
@@ -14,6 +13,7 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use rustls_pki_types::{
     CertificateDer, PrivateKeyDer,
     pem::{PemObject, SectionKind},
@@ -137,7 +137,7 @@ impl Source<'_> {
         let file = self.argument();
         let convert = if is_der(self.bytes) {
             format!("openssl x509 -inform DER -in {file} -out chain.pem")
-        } else if is_wide(self.bytes) {
+        } else if encoding(self.bytes) != UTF_8 {
             format!("iconv -f UTF-16 -t UTF-8 {file} > chain.pem")
         } else {
             return format!("cat {certificate} >> {file}");
@@ -230,19 +230,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Content {
     if is_der(bytes) {
         return Content::Der(Block { kind: kind_of_der(bytes), line: 0, der: Ok(bytes.to_vec()) });
     }
-    let wide = |bytes: &[u8], number: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| number([pair[0], pair[1]])).collect();
-        Cow::Owned(String::from_utf16_lossy(&units))
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        // UTF-16 without a byte order mark.
-        [1..=255, 0, 1..=255, 0, ..] => wide(bytes, u16::from_le_bytes),
-        [0, 1..=255, 0, 1..=255, ..] => wide(bytes, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes),
-    };
-    Content::Text(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+    let (text, ..) = encoding(bytes).decode(bytes);
+    Content::Text(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Returns whether a file begins like a DER structure. No text does: its second byte is not ASCII,
@@ -251,9 +240,13 @@ fn is_der(bytes: &[u8]) -> bool {
     matches!(bytes, [0x30, 0x81..=0x84, ..] | [0x30, 0..=0x7f, 0x02, ..])
 }
 
-/// Returns whether a file is text in UTF-16, with or without a byte order mark.
-fn is_wide(bytes: &[u8]) -> bool {
-    matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..=255, 0, 1..=255, 0, ..] | [0, 1..=255, 0, 1..=255, ..])
+/// Returns the encoding of a text. PEM is ASCII, so its zero bytes show UTF-16 even without a byte order mark.
+fn encoding(bytes: &[u8]) -> &'static Encoding {
+    match bytes {
+        [0xff, 0xfe, ..] | [1..=255, 0, 1..=255, 0, ..] => UTF_16LE,
+        [0xfe, 0xff, ..] | [0, 1..=255, 0, 1..=255, ..] => UTF_16BE,
+        _ => UTF_8,
+    }
 }
 
 fn kind_of_der(der: &[u8]) -> Kind {

@@ -59,6 +59,14 @@ pub fn confirm(name: &NamespaceName, what: &str) -> Result<(), Failure> {
     }
 }
 
+/// Names the losses that a command would cause, and asks `question` if there are any and `yes` has not accepted them.
+///
+/// This is the rule for all commands: the loss decides whether to ask. Without a terminal, the command fails instead.
+pub fn accept(losses: &[String], yes: bool, question: &str) -> Result<(), Failure> {
+    losses.iter().for_each(|loss| say(format!("warning: {loss}")));
+    if losses.is_empty() || yes { Ok(()) } else { agree(question) }
+}
+
 /// Asks a question that needs a yes.
 pub fn agree(question: &str) -> Result<(), Failure> {
     let input = std::io::stdin();

@@ -35,7 +35,7 @@ pub struct Import {
     /// Character between key and value in CSV and TSV files [default: found in the file]
     #[arg(long, value_parser = delimiter, value_name = "CHAR")]
     pub delimiter: Option<u8>,
-    /// Columns of key and value in a CSV file that has more, such as 1,3
+    /// Columns of key and value in a CSV or TSV file that has more, such as 1,3
     #[arg(long, value_parser = columns, value_name = "KEY,VALUE")]
     pub columns: Option<(usize, usize)>,
     /// Leave out the first row of a CSV or TSV file [default: if it is "key" and "value"]
@@ -44,6 +44,9 @@ pub struct Import {
     /// Store the first row, whatever it is
     #[arg(long, conflicts_with = "heading")]
     pub no_heading: bool,
+    /// Do not ask, even if the import replaces values
+    #[arg(long, short)]
+    pub yes: bool,
     /// Store nothing; print the records as JSON lines. Needs no cluster
     #[arg(long, conflicts_with = "state")]
     pub dry_run: bool,
@@ -66,6 +69,7 @@ impl Import {
             columns: None,
             heading: false,
             no_heading: false,
+            yes: true,
             dry_run: false,
             state: None,
             concurrency,
@@ -88,10 +92,10 @@ pub struct Export {
     /// Read the history as of a revision, an age such as 10m, or a time such as 14:05
     #[arg(long, value_name = "MOMENT")]
     pub at: Option<Moment>,
-    /// Resume an interrupted export after the last complete record in the file
+    /// Resume an interrupted export after the last complete record in FILE.partial
     #[arg(long)]
     pub resume: bool,
-    /// Read from any replica of a strong namespace; the answer may be out of date
+    /// Read from any replica, also without a quorum; records may be out of date
     #[arg(long)]
     pub local: bool,
 }
@@ -129,6 +133,8 @@ pub enum ImportFormat {
     Csv,
     /// Settings as NAME=VALUE
     Env,
+    /// Settings of Java
+    Properties,
 }
 
 /// The format of the records that an export writes.

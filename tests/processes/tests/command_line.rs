@@ -78,7 +78,7 @@ fn an_import_checks_its_state_file_before_it_writes() -> Result<()> {
     let nowhere = shell.cluster.path("nowhere/state").display().to_string();
     let refused = shell.run(&["import", "orders", &file, "--state", &nowhere])?;
     let said = String::from_utf8_lossy(&refused.stderr);
-    ensure!(refused.status.code() == Some(1) && said.contains("nowhere/state.new"), "{refused:?}");
+    ensure!(refused.status.code() == Some(1) && said.contains("nowhere/state"), "{refused:?}");
     ensure!(shell.run(&["get", "orders", "a"])?.status.code() == Some(4), "duet import has written a record");
     let state = shell.cluster.path("state").display().to_string();
     let stopped = shell.run(&["import", "orders", &file, "--state", &state])?;
@@ -224,7 +224,7 @@ impl SlowExport {
         let value = "x".repeat(100_000);
         let record = |n| format!("{{\"key\":\"k{n:02}\",\"value\":\"{value}\"{expires_ms}}}\n");
         let file = shell.file("records.jsonl", &(0..SlowExport::RECORDS).map(record).collect::<String>())?;
-        let imported = shell.run(&["--timeout", "20s", "import", namespace, &file])?;
+        let imported = shell.run(&["--timeout", "20s", "import", namespace, &file, "--yes"])?;
         ensure!(imported.status.success(), "{imported:?}");
         Ok(())
     }
@@ -258,20 +258,26 @@ fn values_that_are_renewed_during_an_export_keep_their_ends() -> Result<()> {
 }
 
 #[test]
-fn an_export_says_that_its_format_lacks_ttls() -> Result<()> {
+fn an_export_is_of_one_moment_without_a_history() -> Result<()> {
     let shell = Shell::start(1)?;
-    ensure!(shell.run(&["put", "orders", "k", "v", "--ttl", "1h"])?.status.success());
+    SlowExport::fill(&shell, "orders", "")?;
+    ensure!(shell.run(&["put", "orders", "zoe", "before"])?.status.success());
+    ensure!(shell.run(&["add", "orders", "visits", "1"])?.status.success());
 
-    let exported = shell.run(&["export", "orders", "-", "--format", "tsv"])?;
-    let says_so = String::from_utf8_lossy(&exported.stderr).contains("lacks the TTL of 1 value");
-    ensure!(exported.status.success() && says_so, "{exported:?}");
+    // The last pages are read after these writes.
+    let export = SlowExport::start(&shell, "orders")?;
+    ensure!(shell.run(&["put", "orders", "zoe", "after"])?.status.success());
+    ensure!(shell.run(&["add", "orders", "visits", "1"])?.status.success());
+    let records = export.finish()?;
+    let last = &records[SlowExport::RECORDS..];
+    ensure!(last.len() == 2 && last[0].contains("\"before\"") && last[1].contains("\"counter\":\"1\""), "{last:?}");
     Ok(())
 }
 
 #[test]
 fn an_export_outlives_its_history_and_a_switch() -> Result<()> {
     let shell = Shell::start(1)?;
-    let kept = shell.run(&["--timeout", "20s", "ns", "set-history", "orders", "100"])?;
+    let kept = shell.run(&["--timeout", "20s", "ns", "set-history", "orders", "100rev"])?;
     ensure!(kept.status.success(), "{kept:?}");
     SlowExport::fill(&shell, "orders", "")?;
     let began = Instant::now();
@@ -295,7 +301,7 @@ fn an_export_outlives_its_history_and_a_switch() -> Result<()> {
     ensure!(export.finish()?.len() == SlowExport::RECORDS);
     for mode in ["eventual", "strong"] {
         let export = SlowExport::start(&shell, "orders")?;
-        let switched = shell.run(&["--timeout", "20s", "ns", "switch", "orders", "--to", mode])?;
+        let switched = shell.run(&["--timeout", "20s", "ns", "switch", "orders", "--to", mode, "--yes"])?;
         ensure!(switched.status.success(), "{switched:?}");
         ensure!(export.finish()?.len() == SlowExport::RECORDS, "while it became {mode}");
     }
@@ -353,6 +359,43 @@ fn an_import_names_the_line_that_stops_it() -> Result<()> {
 }
 
 #[test]
+fn an_import_asks_before_it_replaces_and_counts_what_it_did() -> Result<()> {
+    let shell = Shell::start(1)?;
+    let import = |text: &str, options: &[&str]| {
+        let file = shell.file("prices.jsonl", text)?;
+        let output = shell.run(&[&["import", "orders", &file, "--json"], options].concat())?;
+        let answer: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let counts = ["records", "added", "replaced", "unchanged", "expired"].map(|name| answer[name].as_u64());
+        let said = String::from_utf8(output.stderr)?;
+        anyhow::Ok((output.status.code(), Vec::from_iter(counts.into_iter().flatten()), said))
+    };
+    let first = r#"{"key":"tea","value":"4"} {"key":"sold","counter":5} {"key":"login","value":"ada","ttl":3600}
+        {"key":"tags","member":"red"} {"key":"old","value":"x","expires_ms":1000000000000}"#;
+    let second = r#"{"key":"pie","value":"6"} {"key":"tea","value":"5"} {"key":"sold","counter":6}"#;
+
+    // New values need no question, and neither does a repetition.
+    assert_eq!(import(first, &[])?.1, [4, 4, 0, 0, 1]);
+    assert_eq!(import(first, &[])?.1, [4, 0, 0, 4, 1]);
+    let login = shell.run(&["export", "orders", "-", "--prefix", "login"])?;
+    ensure!(String::from_utf8_lossy(&login.stdout).contains("expires_ms"), "{login:?}");
+
+    // Without a terminal, an import that would replace values stores nothing.
+    let (code, _, said) = import(second, &[])?;
+    ensure!(code == Some(2) && said.contains("replaces 2 values (tea, sold)"), "{said}");
+    let (code, _, said) = import(r#"{"key":"pie","value":"6"} {"key":"pie","value":"7"}"#, &[])?;
+    ensure!(code == Some(2) && said.contains("repeats 1 key (pie in line 1)"), "{said}");
+    ensure!(shell.run(&["get", "orders", "pie"])?.status.code() == Some(4));
+
+    // A stream stops before its first replacement.
+    let state = shell.cluster.path("state").display().to_string();
+    assert_eq!(import(second, &["--state", &state, "--concurrency", "1"])?.0, Some(1));
+    assert_eq!(shell.run(&["get", "orders", "tea"])?.stdout, b"4\n");
+
+    assert_eq!(import(second, &["--yes"])?.1, [3, 0, 2, 1, 0]);
+    Ok(())
+}
+
+#[test]
 fn keys_are_deleted_by_range() -> Result<()> {
     let shell = Shell::start(1)?;
     let rows: String = (0..2000).map(|n| format!("cart/{n:04},{n}\n")).collect();
@@ -360,9 +403,9 @@ fn keys_are_deleted_by_range() -> Result<()> {
     ensure!(shell.run(&["import", "orders", &file])?.status.success());
     let shown = shell.run(&["del", "orders", "--from", "cart/1998", "--to", "cart/2", "--dry-run"])?;
     ensure!(shown.stdout == b"cart/1998\ncart/1999\n", "{shown:?}");
-    let some = shell.run(&["-o", "json", "del", "orders", "--from", "cart/1000", "--to", "cart/2"])?;
+    let some = shell.run(&["-o", "json", "del", "orders", "--from", "cart/1000", "--to", "cart/2", "--yes"])?;
     ensure!(String::from_utf8_lossy(&some.stdout).starts_with("{\"keys\":1000,"), "{some:?}");
-    let rest = shell.run(&["del", "orders", "--prefix", "cart/"])?;
+    let rest = shell.run(&["del", "orders", "--prefix", "cart/", "--yes"])?;
     ensure!(String::from_utf8_lossy(&rest.stdout).starts_with("1,000 keys deleted"), "{rest:?}");
     // An empty prefix selects all keys, as a script with an unset variable would do by mistake.
     ensure!(shell.run(&["del", "orders", "--prefix", ""])?.status.code() == Some(2));

@@ -9,7 +9,8 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use duet_processes::{Cluster, Layout, PATIENCE};
-use duet_proto::{Error, Mode};
+use duet_proto::{Action, Error, LeaseChange, LeaseId, Lifetime, Mode, Op};
+use duet_routing::Routed;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -83,7 +84,7 @@ fn a_watch_outlives_a_leader_and_a_switch() -> Result<()> {
     json(&cluster, &["put", "orders", "a", "3"])?;
     ensure!(watch.next()? == (json!("put"), json!("a"), json!("3")));
     cluster.revive(leader)?;
-    json(&cluster, &["ns", "switch", "orders", "--to", "eventual"])?;
+    json(&cluster, &["ns", "switch", "orders", "--to", "eventual", "--yes"])?;
     json(&cluster, &["del", "orders", "a"])?;
     // A change may be repeated.
     let began = Instant::now();
@@ -96,7 +97,7 @@ fn a_watch_outlives_a_leader_and_a_switch() -> Result<()> {
 #[test]
 fn a_namespace_can_be_read_as_it_was() -> Result<()> {
     let cluster = Cluster::start(Layout::local(1))?;
-    create(&cluster, &["orders", "--history", "1000"])?;
+    create(&cluster, &["orders", "--history", "1000rev"])?;
     let mut watch = Watch::start(cluster.duet(None, &["-o", "json", "watch", "orders", "--snapshot"])?)?;
     ensure!(watch.next()?.0 == json!("complete"));
     let mut revisions = Vec::new();
@@ -121,13 +122,13 @@ fn a_namespace_can_be_read_as_it_was() -> Result<()> {
     // The watch continues in the other mode, too.
     let mut later = Watch::start(cluster.duet(None, &["-o", "json", "watch", "orders", "--from", &revisions[1].1])?)?;
     ensure!(later.next()? == (json!("put"), json!("a"), json!("3")));
-    json(&cluster, &["ns", "compact", "orders", &revisions[2].0])?;
+    json(&cluster, &["ns", "compact", "orders", &revisions[2].0, "--yes"])?;
     while run(&cluster, &["get", "orders", "a", "--at", &revisions[1].0])?.status.success() {
         ensure!(began.elapsed() < 2 * PATIENCE, "the history is not compacted");
         sleep(Duration::from_millis(100));
     }
     ensure!(run(&cluster, &["get", "orders", "a", "--at", &revisions[2].0])?.stdout == b"3\n");
-    ensure!(json(&cluster, &["ns", "set-history", "orders", "off"])?["history"].is_null());
+    ensure!(json(&cluster, &["ns", "set-history", "orders", "off", "--yes"])?["history"].is_null());
     while run(&cluster, &["get", "orders", "a", "--at", &revisions[2].0])?.status.success() {
         ensure!(began.elapsed() < 2 * PATIENCE, "the history does not end");
         sleep(Duration::from_millis(100));
@@ -201,6 +202,25 @@ fn a_lock_belongs_to_one_command_at_a_time() -> Result<()> {
     let next = next.wait_with_output()?;
     let second: u64 = std::str::from_utf8(&next.stdout)?.trim().parse()?;
     ensure!(next.status.code() == Some(7) && second > first, "{next:?} after {first}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_respects_a_holder_with_a_negative_lease() -> Result<()> {
+    let mut cluster = Cluster::start(Layout::local(1))?;
+    create(&cluster, &["jobs"])?;
+
+    // A client of etcd has chosen the id -4711.
+    let jobs = cluster.client().await?.namespace("jobs")?;
+    let lease = LeaseId((-4711i64).cast_unsigned());
+    jobs.routing().change_lease(lease, LeaseChange::Grant { ttl_ms: 600_000 }).await?;
+    let place = Action::Put { key: "nightly/-1267".into(), value: "".into(), lifetime: Lifetime::Lease(lease) };
+    jobs.routing().run(Op::Batch { actions: vec![place] }).await?;
+
+    let lock = || run(&cluster, &["lock", "jobs", "nightly", "--no-wait", "--", "echo", "mine"]);
+    ensure!(lock()?.stdout.is_empty(), "the lock has two holders");
+    jobs.routing().change_lease(lease, LeaseChange::Revoke).await?;
+    ensure!(lock()?.stdout == b"mine\n");
     Ok(())
 }
 
@@ -358,7 +378,7 @@ fn no_process_gets_a_lock_after_a_switch_to_eventual() -> Result<()> {
         waiters.push(cluster.duet(None, &waits)?.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?);
     }
     wait_for_queue(&cluster, 3)?;
-    json(&cluster, &["ns", "switch", "jobs", "--to", "eventual"])?;
+    json(&cluster, &["ns", "switch", "jobs", "--to", "eventual", "--yes"])?;
     for waiter in waiters {
         let waiter = waiter.wait_with_output()?;
         ensure!(waiter.status.code() == Some(1) && waiter.stdout.is_empty(), "{waiter:?}");
@@ -384,7 +404,7 @@ fn a_lifetime_is_part_of_a_backup() -> Result<()> {
     };
     let file = cluster.path("orders.jsonl");
     let first = export("orders")?;
-    let ended = json!({ "key": "c", "value": "long ago", "expires_ms": 1 });
+    let ended = json!({ "key": "c", "value": "long ago", "expires_ms": 1_000_000_000_000_u64 });
     let lines = first.iter().chain([&ended]).map(|record| format!("{record}\n"));
     std::fs::write(&file, lines.collect::<String>())?;
     let imported = run(&cluster, &["import", "copy", &file.display().to_string()])?;

@@ -3,14 +3,17 @@
 
 use std::io::{BufRead, Read};
 
-use duet_report::text::shorten;
+use bytes::Bytes;
+use duet_report::text::{shorten, some_of, unescape};
 
 use super::{
     Found, Record, Sink,
+    expiry::{Expiry, ExpiryField},
     fault::{Fault, Halt},
     input::{Input, RECORD_MAX},
     rows::{Cells, Layout, Row, rows},
 };
+use crate::export::format::GUARDED_HEADING;
 
 /// Separators that are tried, if none is named.
 const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
@@ -24,6 +27,10 @@ pub(crate) struct Csv {
     pub(crate) heading: bool,
     /// A space after the separator does not belong to the value.
     pub(crate) spaced: bool,
+    /// Backslashes begin escapes, as in TSV.
+    pub(crate) escaped: bool,
+    /// An apostrophe at the beginning of a cell only keeps a spreadsheet from running the cell.
+    pub(crate) guarded: bool,
 }
 
 /// Options that describe a file.
@@ -44,6 +51,12 @@ type Open<'a> = &'a dyn Fn() -> Result<Input, Fault>;
 
 /// Finds the separator, the columns and the heading, from all rows.
 pub(super) fn recognize(open: Open<'_>, hints: Hints) -> Result<Csv, Fault> {
+    let guarded = open()?.head()?.starts_with(GUARDED_HEADING.as_bytes());
+    let hints = if guarded {
+        Hints { separator: Some(b','), heading: Some(true), columns: Some((0, 1)), ..hints }
+    } else {
+        hints
+    };
     if !hints.certain && hints.columns.is_none() && is_redis(open()?)? {
         let why = "the file is one row, as redis-cli --csv writes a hash; export it again with redis-cli --json, whose \
                    output can be imported";
@@ -58,8 +71,10 @@ pub(super) fn recognize(open: Open<'_>, hints: Hints) -> Result<Csv, Fault> {
         None => find_separator(open, hints)?,
     };
     let heading = hints.heading.map_or_else(|| survey.heading(), Ok)?;
-    let spaced = survey.spaced > 0 && (survey.spaced == survey.filled || survey.is_heading_spaced());
-    Ok(Csv { layout: survey.layout, heading, spaced })
+    let layout = Layout { expiry: survey.layout.expiry.filter(|_| heading), ..survey.layout };
+    let is_always_spaced =
+        !guarded && survey.spaced > 0 && (survey.spaced == survey.filled || survey.is_heading_spaced());
+    Ok(Csv { layout, heading, spaced: is_always_spaced && layout.separator != b'\t', escaped: false, guarded })
 }
 
 /// Whether the only row has escapes that are unknown in CSV, or many columns.
@@ -111,15 +126,26 @@ fn option(separator: u8) -> String {
 /// Hands all records to `sink`.
 pub(super) fn read(input: Input, csv: Csv, sink: Sink<'_>) -> Result<(), Halt> {
     let mut first = csv.heading;
-    rows(input, csv.layout, &mut |Row { line, key, mut value }, input| {
+    rows(input, csv.layout, &mut |Row { line, mut key, mut value, expiry }, input| {
         if std::mem::take(&mut first) {
             return Ok(());
         }
         if csv.spaced {
             value = value.slice_ref(value.trim_ascii_start());
         }
-        let end = input.place()?;
-        sink(Found { record: Record::plain(key, value), line, end })
+        if csv.guarded {
+            let plain = |cell: &Bytes| cell.slice(usize::from(cell.starts_with(b"'"))..);
+            (key, value) = (plain(&key), plain(&value));
+        }
+        if csv.escaped {
+            let plain = |cell: &[u8]| unescape(cell).map(Bytes::from).map_err(|why| Fault::at(line, why.to_string()));
+            key = plain(&key)?;
+            value = plain(&value)?;
+        }
+
+        let expiry = csv.layout.expiry.map_or(Ok(Expiry::default()), |(_, field)| field.parse(&expiry));
+        let expiry = expiry.map_err(|why| Fault::at(line, why).of_key(&key))?;
+        sink(Found::new(Record::plain(key, value), line, input.place()?).expiring(expiry))
     })
 }
 
@@ -132,10 +158,8 @@ struct Survey {
     named: bool,
     /// The line of a later row that names them.
     late: Option<u64>,
-    /// The first row has no value, and an empty line follows it.
-    titled: bool,
-    /// Rows after the first whose value is a number.
-    numbers: u64,
+    /// A later key follows the same pattern as the first one, so the first row is a record.
+    has_sibling: bool,
     /// Rows with a value, and those where it begins with a space.
     filled: u64,
     spaced: u64,
@@ -150,8 +174,7 @@ impl Survey {
             rows: 0,
             named: false,
             late: None,
-            titled: false,
-            numbers: 0,
+            has_sibling: false,
             filled: 0,
             spaced: 0,
         };
@@ -170,17 +193,13 @@ impl Survey {
         self.filled += u64::from(!row.value.is_empty());
         self.spaced += u64::from(row.value.starts_with(b" "));
         if let Some(first) = &self.first {
-            let next = first.line + 1 + first.key.iter().filter(|byte| **byte == b'\n').count() as u64;
-            self.titled |= self.rows == 2 && first.value.trim_ascii().is_empty() && row.line > next;
+            self.has_sibling = self.has_sibling || are_siblings(&first.key, &row.key);
         }
         if self.first.is_none() {
             self.named = names;
             self.first = Some(row);
-        } else {
-            self.numbers += u64::from(is_number(&row.value));
-            if names && !self.named && self.rows < 10 {
-                self.late = Some(row.line);
-            }
+        } else if names && !self.named && self.rows < 10 {
+            self.late = Some(row.line);
         }
     }
 
@@ -199,41 +218,38 @@ impl Survey {
             let why = "this row is the heading, and the rows above it are no records; delete them";
             return Err(Fault::at(line, why));
         }
-        if self.titled {
-            return Err(Fault::title(first.line));
-        }
-        let numbers = self.numbers >= 3 && self.numbers == self.rows - 1 && !is_number(&first.value);
-        if numbers || (is_column_name(&first.key) && is_column_name(&first.value)) {
-            let key = shorten(&first.key, 40);
-            let value = shorten(&first.value, 40);
-            return Err(Fault::at(
-                first.line,
-                format!(
-                    "{key} and {value} may be a record or the names of the columns; add --no-heading to store them, or \
-                     --heading to leave them out"
-                ),
-            ));
-        }
-        Ok(false)
+        if self.has_sibling { Ok(false) } else { Err(Fault::heading(first.line, &first.key, &first.value)) }
     }
 }
 
 /// The columns that the options or the first row name, or else the only two.
 fn layout(mut input: Input, separator: u8, hints: Hints) -> Result<Layout, Fault> {
-    let plain = Layout::plain(separator);
     let mut cells = Cells::new(&mut input, separator)?;
     while cells.read(&mut input)? {
-        let width = cells.used().max(2);
-        let names = cells.named("key").zip(cells.named("value")).filter(|_| hints.heading != Some(false));
-        match hints.columns.or(names) {
-            _ if cells.used() == 0 => {}
-            Some(columns) => {
-                return Ok(Layout { separator, columns, width: width.max(columns.0 + 1).max(columns.1 + 1) });
-            }
-            None => return Ok(plain),
+        if cells.used() == 0 {
+            continue;
         }
+        let names = cells.named("key").zip(cells.named("value")).filter(|_| hints.heading != Some(false));
+        let Some((key, value)) = hints.columns.or(names) else { break };
+        let mut others = (0..cells.used()).filter(|column| ![key, value].contains(column));
+        let expiry = others.find_map(|column| Some((column, ExpiryField::named(cells.cell(column))?)));
+        let width = cells.used().max(key + 1).max(value + 1);
+        let layout = Layout { separator, columns: (key, value), expiry, width };
+
+        if hints.columns.is_none() && !layout.unused().is_empty() {
+            let name = |column| format!("{:?}", shorten(cells.cell(column), 40));
+            let why = format!(
+                "Duet has no place for the columns {}; to leave them out, add --columns {},{}. An expiry belongs in \
+                 a column expires_ms, ttl or ttl_ms",
+                some_of(&Vec::from_iter(layout.unused().into_iter().map(name))),
+                key + 1,
+                value + 1
+            );
+            return Err(Fault::at(cells.line(), why));
+        }
+        return Ok(layout);
     }
-    Ok(plain)
+    Ok(Layout::plain(separator))
 }
 
 /// Whether a row consists of the words "key" and "value".
@@ -242,41 +258,16 @@ fn names_columns(row: &Row) -> bool {
     is(&row.key, "key") && is(&row.value, "value")
 }
 
-/// Words that often name a column.
-fn is_column_name(cell: &[u8]) -> bool {
-    const NAMES: [&str; 24] = [
-        "key",
-        "value",
-        "id",
-        "name",
-        "code",
-        "label",
-        "title",
-        "text",
-        "description",
-        "type",
-        "count",
-        "number",
-        "quantity",
-        "price",
-        "amount",
-        "total",
-        "date",
-        "time",
-        "status",
-        "email",
-        "address",
-        "setting",
-        "field",
-        "data",
-    ];
-    let cell = cell.trim_ascii();
-    NAMES.iter().any(|name| cell.eq_ignore_ascii_case(name.as_bytes()))
-}
-
-fn is_number(cell: &[u8]) -> bool {
-    let cell = cell.trim_ascii();
-    cell.first().is_some_and(|byte| byte.is_ascii_digit() || matches!(byte, b'-' | b'+' | b'.'))
-        && cell.iter().any(u8::is_ascii_digit)
-        && cell.iter().all(|byte| byte.is_ascii_digit() || b"+-.,eE% ".contains(byte))
+/// Returns whether two keys are in one folder, or differ only in their numbers, as `order-9` and `order-10` do. The name of
+/// a column is no sibling of its keys.
+fn are_siblings(one: &[u8], other: &[u8]) -> bool {
+    fn folder(key: &[u8]) -> Option<&[u8]> {
+        key.iter().position(|byte| b"/:".contains(byte)).map(|end| &key[..=end])
+    }
+    fn pattern(key: &[u8]) -> Vec<u8> {
+        let mut pattern = Vec::from_iter(key.iter().map(|byte| if byte.is_ascii_digit() { b'0' } else { *byte }));
+        pattern.dedup_by(|next, last| next == last && *last == b'0');
+        pattern
+    }
+    one != other && (folder(one).is_some() && folder(one) == folder(other) || pattern(one) == pattern(other))
 }

@@ -38,10 +38,14 @@ impl Fault {
         Fault { line: Some(line), ..Fault::new(why) }
     }
 
-    /// A first row that seems to be the title of the others.
-    pub(super) fn title(line: u64) -> Fault {
-        let why = "this row has no value and an empty line below it, so it may be a title; delete it, or add --heading to \
-                   leave it out, or --no-heading to store it";
+    /// A first row that may be a heading.
+    pub(super) fn heading(line: u64, key: &[u8], value: &[u8]) -> Fault {
+        let why = format!(
+            "{:?} and {:?} may be a record or the names of the columns; add --no-heading to store them, or --heading \
+             to leave them out",
+            shorten(key, 40),
+            shorten(value, 40)
+        );
         Fault::at(line, why)
     }
 

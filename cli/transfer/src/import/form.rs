@@ -10,7 +10,7 @@ use super::{
     input::{Input, Source},
     json,
     json::{Dialect, Findings},
-    tsv,
+    properties, tsv,
     tsv::Tsv,
 };
 use crate::args::ImportFormat;
@@ -24,8 +24,10 @@ pub(crate) enum Form {
     Tsv(Tsv),
     /// Rows with quotes.
     Csv(Csv),
-    /// Settings.
+    /// Settings of a shell.
     Env,
+    /// Settings of Java.
+    Properties,
     /// A snapshot of etcd. It is not read from front to back, so it needs a [`Source::Snapshot`].
     Snapshot,
 }
@@ -38,6 +40,7 @@ impl Form {
             Form::Tsv(form) => tsv::read(input, form, sink)?,
             Form::Csv(form) => csv::read(input, form, sink)?,
             Form::Env => env::read(input, sink)?,
+            Form::Properties => properties::read(input, sink)?,
             Form::Snapshot => return Err(Fault::new("a snapshot of etcd is no text").into()),
         }
         Ok(Findings::default())
@@ -50,6 +53,7 @@ impl Form {
             Form::Tsv(_) => ImportFormat::Tsv,
             Form::Csv(_) => ImportFormat::Csv,
             Form::Env => ImportFormat::Env,
+            Form::Properties => ImportFormat::Properties,
         }
     }
 
@@ -58,13 +62,13 @@ impl Form {
         match self {
             Form::Tsv(form) => form.delimiter,
             Form::Csv(form) => form.layout.separator,
-            Form::Json(_) | Form::Env | Form::Snapshot => b'\t',
+            Form::Json(_) | Form::Env | Form::Properties | Form::Snapshot => b'\t',
         }
     }
 
     /// Whether the first row is no record.
     pub(super) fn has_heading(self) -> bool {
-        matches!(self, Form::Tsv(Tsv { heading: true, .. }) | Form::Csv(Csv { heading: true, .. }))
+        matches!(self, Form::Tsv(Tsv { heading: Some(true), .. }) | Form::Csv(Csv { heading: true, .. }))
     }
 }
 
@@ -75,6 +79,7 @@ enum Name {
     Tabs,
     Csv,
     Env,
+    Properties,
     Yaml,
     Unknown,
 }
@@ -92,6 +97,7 @@ impl Name {
             [_, .., "tsv" | "tab" | "txt"] => Name::Tabs,
             [_, .., "csv"] => Name::Csv,
             [_, .., "env"] => Name::Env,
+            [_, .., "properties"] => Name::Properties,
             [_, .., "yaml" | "yml"] => Name::Yaml,
             _ => Name::Unknown,
         }
@@ -103,6 +109,7 @@ pub(super) fn option(path: &Path) -> Option<&'static str> {
     match Name::of(path) {
         Name::Tabs | Name::Csv => Some("csv"),
         Name::Env => Some("env"),
+        Name::Properties => Some("properties"),
         Name::Json | Name::Yaml | Name::Unknown => None,
     }
 }
@@ -119,12 +126,13 @@ pub(super) struct Told {
 pub(super) fn streamed(mut input: Input, told: Told) -> Result<(Option<Form>, Input), Fault> {
     let Hints { separator, heading, columns, .. } = told.hints;
     let form = match told.format {
+        Some(ImportFormat::Tsv) if input.has_expiry_column()? => None,
         Some(ImportFormat::Tsv) if columns.is_none() => Some(explicit_tsv(separator, heading)),
         None | Some(ImportFormat::Jsonl) if separator.is_none() && input.begins_json()? => {
             let shared = RefCell::new(input);
             let plain = json::begins_with_record(&shared);
             input = shared.into_inner();
-            input.rewind()?;
+            input.rewind();
             plain.then_some(Form::Json(Some(Dialect::Records)))
         }
         _ => None,
@@ -133,7 +141,7 @@ pub(super) fn streamed(mut input: Input, told: Told) -> Result<(Option<Form>, In
 }
 
 fn explicit_tsv(separator: Option<u8>, heading: Option<bool>) -> Form {
-    Form::Tsv(Tsv { delimiter: separator.unwrap_or(b'\t'), heading: heading.unwrap_or(false), raw: true })
+    Form::Tsv(Tsv { delimiter: separator.unwrap_or(b'\t'), heading })
 }
 
 /// Finds the form of a file.
@@ -145,11 +153,18 @@ pub(super) fn recognize(path: &Path, source: &Source, told: Told) -> Result<Form
     };
     let Hints { separator, heading, columns, .. } = told.hints;
     let csv = |certain| csv::recognize(&open, Hints { certain, ..told.hints }).map(Form::Csv);
+    let tab = separator.unwrap_or(b'\t');
+    let table = || csv::recognize(&open, Hints { separator: Some(tab), certain: true, ..told.hints });
     match told.format {
         Some(ImportFormat::Jsonl) => return Ok(Form::Json(None)),
+        Some(ImportFormat::Tsv) if open()?.has_expiry_column()? => {
+            return Ok(Form::Csv(Csv { escaped: true, spaced: false, ..table()? }));
+        }
         Some(ImportFormat::Tsv) if columns.is_none() => return Ok(explicit_tsv(separator, heading)),
-        Some(ImportFormat::Tsv | ImportFormat::Csv) => return csv(true),
+        Some(ImportFormat::Tsv) => return Ok(Form::Csv(Csv { escaped: true, ..table()? })),
+        Some(ImportFormat::Csv) => return csv(true),
         Some(ImportFormat::Env) => return Ok(Form::Env),
+        Some(ImportFormat::Properties) => return Ok(Form::Properties),
         None => {}
     }
     let name = Name::of(path);
@@ -157,15 +172,18 @@ pub(super) fn recognize(path: &Path, source: &Source, told: Told) -> Result<Form
     let json = input.begins_json()?;
     let head = input.head()?;
     let line = head.split(|byte| *byte == b'\n').find(|line| !line.trim_ascii().is_empty()).unwrap_or_default();
-    let tab = separator.unwrap_or(b'\t');
     match name {
         _ if head.len() > 1 && head[..2].contains(&0) => {
             Err(Fault::new("the file is UTF-16 without a byte order mark").decode("iconv -f UTF-16LE -t UTF-8"))
         }
-        Name::Tabs if columns.is_some() => {
-            csv::recognize(&open, Hints { separator: Some(tab), ..told.hints }).map(Form::Csv)
+        Name::Tabs if columns.is_some() || line.contains(&tab) || (line.is_empty() && !json) => {
+            tsv::check_is_table(open()?, tab)?;
+            table().map(Form::Csv)
         }
-        Name::Tabs if line.contains(&tab) || (line.is_empty() && !json) => tsv::recognize(&open, tab, heading),
+        Name::Env | Name::Properties if separator.is_some() || columns.is_some() => Err(Fault::new(
+            "a file of settings has no columns; leave out --delimiter and --columns, or add --format csv",
+        )),
+        Name::Properties => Ok(Form::Properties),
         Name::Csv => csv(false),
         _ if separator.is_some() || columns.is_some() => csv(true),
         _ if json || name == Name::Json || line.is_empty() => Ok(Form::Json(None)),
@@ -190,12 +208,19 @@ fn unknown(line: &[u8]) -> Fault {
     }
     Fault::new(
         "the file has none of the known forms: it is not JSON, and its first line has no tab. For CSV, add --format csv; \
+         for settings, add --format env or --format properties; \
          for lines with another character between key and value, such as :, add --delimiter ':'. Export from etcdctl with \
          -w json, and from redis-cli with --json",
     )
 }
 
 impl Input {
+    /// Returns whether the text has the heading of an export in TSV with expiry times.
+    fn has_expiry_column(&mut self) -> Result<bool, Fault> {
+        // A pipe may have no more than its first line yet.
+        Ok(std::io::BufRead::fill_buf(self)?.starts_with(crate::export::format::TSV_HEADING.as_bytes()))
+    }
+
     /// Whether the text begins like JSON records.
     fn begins_json(&mut self) -> Result<bool, Fault> {
         Ok(matches!(self.first()?, Some(b'{' | b'[')))

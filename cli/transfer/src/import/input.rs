@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    io::{self, BufRead, Chain, Cursor, Read, Seek},
+    io::{self, BufRead, Cursor, Read, Seek},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -13,7 +13,7 @@ use duet_cli_common::{
     output::size,
 };
 use duet_proto::limits;
-use encoding_rs::{DecoderResult, UTF_16BE, UTF_16LE};
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::read::MultiGzDecoder;
 use serde::{Deserialize, Serialize};
 
@@ -25,9 +25,6 @@ pub(super) const MEMORY_MAX: usize = 64 << 20;
 /// The most text that one record takes: the largest key and value, each byte in its longest
 /// spelling (`\u0000` in JSON).
 pub(crate) const RECORD_MAX: u64 = 6 * (limits::VALUE_MAX + limits::KEY_MAX) as u64 + 256;
-
-/// The byte order mark of UTF-8, which Windows writes.
-const MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Bytes read at a time.
 const CHUNK: usize = 1 << 17;
@@ -67,10 +64,10 @@ impl Source {
             Source::Pipe(path) if path == Path::new("-") => Box::new(io::stdin()),
             Source::File(path) | Source::Pipe(path) => Box::new(File::open(path)?),
             Source::Snapshot(_) => return Err(Fault::new("a snapshot of etcd is no text")),
-            Source::Memory(text, coding) => return Input::new(Box::new(Cursor::new(text.clone())), *coding),
+            Source::Memory(text, coding) => return Ok(Input::new(Box::new(Cursor::new(text.clone())), *coding)),
         };
         let (text, coding) = decode(raw, Coding::default())?;
-        Input::new(text, coding)
+        Ok(Input::new(text, coding))
     }
 
     /// The length of a regular file.
@@ -85,8 +82,8 @@ impl Source {
 pub(super) struct Coding {
     /// Compressed by gzip.
     pub(super) gzip: bool,
-    /// UTF-16, or UTF-8 with a byte order mark: a program on Windows wrote the file.
-    pub(super) windows: bool,
+    /// Converted from UTF-16.
+    pub(super) utf16: bool,
 }
 
 type Text = Box<dyn Read + Send>;
@@ -104,11 +101,10 @@ const BINARY: [(&[u8], &str, Option<&str>); 9] = [
     (b"\0\0\xfe\xff", "UTF-32", Some("iconv -f UTF-32 -t UTF-8")),
 ];
 const GZIP: &[u8] = b"\x1f\x8b";
-const UTF_16: [&[u8]; 2] = [b"\xff\xfe", b"\xfe\xff"];
 
 /// Unwraps compressed text and UTF-16, as the first bytes tell.
 fn decode(mut raw: Text, mut coding: Coding) -> Result<(Text, Coding), Fault> {
-    let marks = || BINARY.iter().map(|(mark, ..)| *mark).chain(UTF_16).chain([GZIP, MARK]);
+    let marks = || BINARY.iter().map(|(mark, ..)| *mark).chain([GZIP, b"\xfe\xff"]);
     let mut head = Vec::new();
     // A pipe may hold back the next byte until the first record is answered, so ask only for as
     // many as decide.
@@ -125,68 +121,13 @@ fn decode(mut raw: Text, mut coding: Coding) -> Result<(Text, Coding), Fault> {
         let fault = Fault::new(format!("the file is {what}"));
         return Err(if let Some(tool) = tool { fault.decode(tool) } else { fault });
     }
-    let begins = |mark: &[u8]| head.starts_with(mark);
-    let gzip = begins(GZIP);
-    let little = begins(UTF_16[0]);
-    let big = begins(UTF_16[1]);
-    let marked = begins(MARK);
+    let is_gzip = head.starts_with(GZIP) && !coding.gzip;
+    coding.utf16 = encoding_rs::Encoding::for_bom(&head).is_some_and(|(encoding, _)| encoding != encoding_rs::UTF_8);
     let whole = Cursor::new(head).chain(raw);
-    coding.windows |= little || big || marked;
-    if gzip && !coding.gzip {
-        coding.gzip = true;
-        return decode(Box::new(MultiGzDecoder::new(whole)), coding);
+    if is_gzip {
+        return decode(Box::new(MultiGzDecoder::new(whole)), Coding { gzip: true, ..coding });
     }
-    if little || big {
-        let encoding = if little { UTF_16LE } else { UTF_16BE };
-        return Ok((Box::new(Utf16::new(whole, encoding)), coding));
-    }
-    Ok((Box::new(whole), coding))
-}
-
-/// Converts UTF-16 to UTF-8.
-struct Utf16<R> {
-    from: R,
-    decoder: encoding_rs::Decoder,
-    raw: Vec<u8>,
-    /// The part of `raw` that is not converted yet.
-    rest: std::ops::Range<usize>,
-    ended: bool,
-}
-
-impl<R: Read> Utf16<Chain<Cursor<Vec<u8>>, R>> {
-    fn new(from: Chain<Cursor<Vec<u8>>, R>, encoding: &'static encoding_rs::Encoding) -> Self {
-        Utf16 {
-            from,
-            decoder: encoding.new_decoder_with_bom_removal(),
-            raw: vec![0; CHUNK],
-            rest: 0..0,
-            ended: false,
-        }
-    }
-}
-
-impl<R: Read> Read for Utf16<R> {
-    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
-        loop {
-            if self.rest.is_empty() && !self.ended {
-                self.rest = 0..self.from.read(&mut self.raw)?;
-                self.ended = self.rest.is_empty();
-            }
-            let (result, read, written) =
-                self.decoder.decode_to_utf8_without_replacement(&self.raw[self.rest.clone()], to, self.ended);
-            self.rest.start += read;
-            match result {
-                DecoderResult::Malformed(..) => {
-                    return Err(io::Error::new(
-                        io::ErrorKind::InvalidData,
-                        "the file is damaged: it is not valid UTF-16",
-                    ));
-                }
-                _ if written > 0 || self.ended => return Ok(written),
-                _ => {}
-            }
-        }
-    }
+    Ok((Box::new(DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(whole)), coding))
 }
 
 /// A position in the text.
@@ -228,8 +169,8 @@ pub(super) struct Input {
 }
 
 impl Input {
-    fn new(from: Text, coding: Coding) -> Result<Input, Fault> {
-        let mut input = Input {
+    fn new(from: Text, coding: Coding) -> Input {
+        Input {
             from,
             coding,
             buffer: Vec::new(),
@@ -241,27 +182,16 @@ impl Input {
             kept: true,
             ended: false,
             checkpoint: None,
-        };
-        input.skip_mark()?;
-        Ok(input)
-    }
-
-    /// Passes over a byte order mark. `decode` has read it in one piece.
-    fn skip_mark(&mut self) -> io::Result<()> {
-        if self.fill_buf()?.starts_with(MARK) {
-            self.consume(MARK.len());
         }
-        Ok(())
     }
 
     /// Starts again at the beginning. Works until [`Input::release`].
-    pub(super) fn rewind(&mut self) -> io::Result<()> {
+    pub(super) fn rewind(&mut self) {
         self.at = 0;
         self.counted = 0;
         self.place = TextPosition::default();
         self.line = 1;
         self.record = 0;
-        self.skip_mark()
     }
 
     /// Keeps no more text in memory than a reader needs.
@@ -290,6 +220,18 @@ impl Input {
                 return Ok(Source::Memory(self.buffer.into(), self.coding));
             }
         }
+    }
+
+    /// Returns all of the text and its end, for a library that reads it as a whole.
+    pub(super) fn into_text(mut self) -> Result<(String, TextPosition), Fault> {
+        let mut bytes = Vec::new();
+        self.read_to_end(&mut bytes)?;
+        let line_at = |offset: usize| bytes[..offset].split(|byte| *byte == b'\n').count() as u64;
+        if let Some(offset) = bytes.iter().position(|byte| *byte == 0) {
+            return Err(Fault::at(line_at(offset), "the line has a zero byte, so the file is no text"));
+        }
+        let text = str::from_utf8(&bytes).map_err(|error| Fault::code_page(line_at(error.valid_up_to())))?;
+        Ok((text.to_owned(), self.place()?))
     }
 
     /// Copies all bytes into a file without a name, for a form that is not read in order.
@@ -333,6 +275,11 @@ impl Input {
         };
         self.buffer.truncate(len + *read.as_ref().unwrap_or(&0));
         self.ended = read? == 0;
+
+        // The decoder puts U+FFFD in the place of damage, and no import may store that as data.
+        if self.coding.utf16 && self.buffer[len..].windows(3).any(|bytes| bytes == "\u{fffd}".as_bytes()) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is damaged: it is not valid UTF-16"));
+        }
         Ok(())
     }
 

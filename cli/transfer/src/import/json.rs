@@ -2,20 +2,22 @@
 //!
 //! | written by | a record | key and value |
 //! | --- | --- | --- |
-//! | `duet export` | `{"key":…,"value":…}`, maybe with `"expires_ms":…`; other fields are ignored | text, or `{"base64":…}` |
+//! | `duet export` | `{"key":…,"value":…}`, maybe with `"expires_ms":…` or `"ttl":…` | text, or `{"base64":…}` |
 //! | the same, for typed values | `{"key":…}` with `"counter"`, `"member"`, or `"field"` and `"field_value"` | the same |
 //! | `duet scan -o json` | the same, in `{"entries":[…]}` | the same |
 //! | `consul kv export`, and Consul's HTTP API | `{"key":…,"flags":…,"value":…}` | text; base64 |
 //! | `etcdctl get -w json` | `{"key":…,"mod_revision":…,"value":…}`, in `{"kvs":[…]}` | base64; an empty value is left out |
 //! | `redis-dump` | `{"db":…,"key":…,"ttl":…,"type":…,"value":…}` | text, for the types `string`, `set` and `hash` |
-//! | `redis-cli --json HGETALL` | a field of the only object | text |
+//! | `redis-cli --json HGETALL` | a field of the only object | text, whole numbers and truth values |
 //!
-//! The records may stand on lines, be spread over several lines, or be the elements of lists.
+//! The records may stand on lines, be spread over several lines, or be the elements of lists. A record with a field that its
+//! dialect does not have is refused.
 
 use std::{
     cell::RefCell,
     fmt,
     io::{self, Read},
+    time::Duration,
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -29,9 +31,10 @@ use serde::{
 
 use super::{
     Found, Record, Sink,
+    expiry::{Expiry, ExpiryField},
     fault::{Fault, Halt},
     input::Input,
-    typed::{TypedFields, deadline, element},
+    typed::{TypedFields, element},
 };
 
 /// The tool whose records a file has.
@@ -51,21 +54,47 @@ pub(crate) enum Dialect {
     Fields,
 }
 
+impl Dialect {
+    /// Returns whether a record may have this field, besides its key, its value and its expiry. The import either keeps the
+    /// field, or the field describes the earlier write and not the data.
+    fn knows(self, field: &str) -> bool {
+        let known: &[&str] = match self {
+            Dialect::Records | Dialect::Scan | Dialect::Fields => &[
+                "type",
+                "counter",
+                "member",
+                "field",
+                "field_value",
+                "may_expire_early",
+                "version",
+                "revision",
+                "written_ms",
+            ],
+            Dialect::Consul => &["flags", "Flags", "CreateIndex", "ModifyIndex", "LockIndex"],
+            Dialect::Etcd => &["create_revision", "mod_revision", "version", "lease"],
+            Dialect::RedisDump => &["db", "type", "size"],
+        };
+        known.contains(&field) || ExpiryField::named(field.as_bytes()).is_some()
+    }
+}
+
+/// The fields beside the list of records, in an answer of `etcdctl` or `duet scan`.
+const CONTAINER_FIELDS: [&str; 4] = ["header", "count", "more", "age_ms"];
+
+/// The number of field names that are kept of an object. No dialect has as many, so a longer record shows an unknown one.
+const NAMES_MAX: usize = 32;
+
 /// Facts about a file besides its records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Findings {
     /// The dialect, unless the file is empty.
     pub(super) dialect: Option<Dialect>,
-    /// Keys with an expiry time.
-    pub(super) expiring: u64,
     /// Keys with flags of Consul.
     pub(super) flagged: u64,
     /// Keys with a lease of etcd whose time is unknown. They are left out.
     pub(super) leased: u64,
     /// The highest revision of etcd.
     pub(super) revision: u64,
-    /// The export was limited: there were more keys.
-    pub(super) limited: bool,
 }
 
 /// The jq program that makes a record of every setting in a nested document.
@@ -154,7 +183,7 @@ struct Walk<'a> {
 struct Object {
     line: u64,
     names: Vec<String>,
-    /// All its fields are text.
+    /// None of its fields is a list, an object or null.
     flat: bool,
 }
 
@@ -170,18 +199,19 @@ impl<'a> Walk<'a> {
         E::custom("stopped")
     }
 
-    fn emit(&mut self, record: Record, line: u64) -> Result<(), Halt> {
+    fn emit(&mut self, record: Record, expiry: Expiry, line: u64) -> Result<(), Halt> {
         let end = self.input.borrow_mut().place()?;
-        (self.sink)(Found { record, line, end })
+        (self.sink)(Found::new(record, line, end).expiring(expiry))
     }
 
     /// One object, as its fields tell.
-    fn object(&mut self, mut fields: Fields, line: u64, outermost: bool, list: bool) -> Result<(), Halt> {
+    fn object(&mut self, fields: Fields, line: u64, outermost: bool, list: bool) -> Result<(), Halt> {
         if let Some(item) = &fields.item {
             return Err(dynamo(item, &fields.names, line, list).into());
         }
         if fields.container {
-            return Ok(());
+            let unknown = fields.names.iter().find(|name| !CONTAINER_FIELDS.contains(&name.as_str()));
+            return unknown.map_or(Ok(()), |name| Err(unknown_field(name, line, false).into()));
         }
         let dialect = match self.findings.dialect {
             Some(dialect) => dialect,
@@ -198,17 +228,21 @@ impl<'a> Walk<'a> {
             },
         };
         self.findings.dialect = Some(dialect);
-        let expires_ms = fields.expires_ms.take().map_or(Ok(None), deadline).map_err(|why| Fault::at(line, why))?;
+        if let Some(name) = fields.names.iter().find(|name| !dialect.knows(name)) {
+            return Err(unknown_field(name, line, list).into());
+        }
+
+        let expiry = fields.expiry(dialect).map_err(|why| Fault::at(line, why))?;
         self.findings.revision = self.findings.revision.max(fields.revision.unwrap_or_default());
-        let may_expire_early = fields.may_expire_early && expires_ms.is_some();
+        let may_expire_early = fields.may_expire_early && expiry.at_ms.is_some();
         let records = self.records(fields, dialect, line, list)?;
-        records.into_iter().try_for_each(|record| self.emit(Record { expires_ms, may_expire_early, ..record }, line))
+        records.into_iter().try_for_each(|record| self.emit(Record { may_expire_early, ..record }, expiry, line))
     }
 
     /// Returns the records of an object. A set or a hash of Redis has one for each element.
     fn records(&mut self, fields: Fields, dialect: Dialect, line: u64, list: bool) -> Result<Vec<Record>, Halt> {
         let each = if list { ".[] | " } else { "" };
-        let Fields { key, value, flags, lease, ttl, kind, db, typed, .. } = fields;
+        let Fields { key, value, flags, lease, kind, db, typed, .. } = fields;
         let plain = |key, value| Ok(vec![Record::plain(key, value)]);
         let key = match key.ok_or_else(|| Fault::at(line, "the record has no key"))? {
             Cell::Text(key) => key,
@@ -247,7 +281,6 @@ impl<'a> Walk<'a> {
                     return Err(Fault::at(line, why).filter(&program).into());
                 }
                 self.db = db;
-                self.findings.expiring += u64::from(ttl.is_some_and(|ttl| ttl > 0.0));
                 match (kind.as_deref(), value) {
                     (Some("string"), Some(Cell::Text(value))) => plain(key, value),
                     (Some("set"), Some(Cell::List(members))) => Ok(members
@@ -265,7 +298,9 @@ impl<'a> Walk<'a> {
                              {each}select(.type | IN(\"string\", \"set\", \"hash\"))",
                             kind.unwrap_or("value without a type")
                         );
-                        Err(Fault::at(line, why).filter(&format!("{each}{{key, value: (.value | tostring)}}")).into())
+                        Err(Fault::at(line, why)
+                            .filter(&format!("{each}{{key, ttl, value: (.value | tostring)}}"))
+                            .into())
                     }
                 }
             }
@@ -308,6 +343,20 @@ impl<'a> Walk<'a> {
         }
         Ok(self.findings)
     }
+}
+
+/// A field that the import would drop.
+fn unknown_field(name: &str, line: u64, list: bool) -> Fault {
+    let each = if list { ".[] | " } else { "" };
+    let advice = match name {
+        "flags" | "Flags" => {
+            "Consul writes a whole number there, before the value, so this is not taken for its export"
+        }
+        _ => "An expiry belongs in \"expires_ms\", \"ttl\" or \"ttl_ms\"",
+    };
+    let shown = shorten(name.as_bytes(), 40);
+    let why = format!("Duet has no place for the field {shown:?}. {advice}. The command below leaves the field out");
+    Fault::at(line, why).filter(&format!("{each}del({})", path(name)))
 }
 
 /// Objects whose key only their owner knows.
@@ -392,12 +441,14 @@ impl<'de> Visitor<'de> for Node<'_, '_> {
         let dialect = walk.findings.dialect;
         while let Some(Name(name)) = map.next_key()? {
             if outermost && dialect == Some(Dialect::Fields) {
-                let Cell::Text(value) = map.next_value()? else {
-                    return Err(walk.halt(Fault::at(line, "the file has changed while it was read")));
+                let Some(value) = setting(map.next_value()?) else {
+                    let name = shorten(name.as_bytes(), 40);
+                    let why = format!("key {name}: the number may lose digits; put it in quotes");
+                    return Err(walk.halt(Fault::at(line, why)));
                 };
                 let place = walk.input.borrow_mut().line().map_err(Halt::from);
                 place
-                    .and_then(|line| walk.emit(Record::plain(name.into(), value), line))
+                    .and_then(|line| walk.emit(Record::plain(name.into(), value), Expiry::default(), line))
                     .map_err(|halt| walk.halt::<A::Error>(halt))?;
                 walk.input.borrow_mut().begin_record();
                 continue;
@@ -420,16 +471,17 @@ impl<'de> Visitor<'de> for Node<'_, '_> {
             return Ok(());
         }
         // etcdctl leaves out the list if it found no key.
-        let empty = ["header", "count", "more"];
         fields.container |= outermost
-            && fields.names.iter().any(|name| name == "header")
-            && fields.names.iter().all(|name| empty.contains(&&**name));
+            && fields.has_etcd_header
+            && fields.names.iter().all(|name| CONTAINER_FIELDS.contains(&&**name));
         if fields.container && fields.more {
-            if walk.findings.dialect == Some(Dialect::Scan) {
-                let why = "the file has only the first keys of a namespace; write all of them with duet export";
-                return Err(walk.halt(Fault::at(line, why)));
-            }
-            walk.findings.limited = true;
+            let why = match walk.findings.dialect {
+                Some(Dialect::Scan) => {
+                    "the file has only the first keys of a namespace; write all of them with duet export"
+                }
+                _ => "the file has only the first keys of an etcd; export all of them without --limit",
+            };
+            return Err(walk.halt(Fault::at(line, why)));
         }
         let record = match walk.findings.dialect {
             None => fields.dialect() == Some(Dialect::Records),
@@ -444,6 +496,14 @@ impl<'de> Visitor<'de> for Node<'_, '_> {
         }
         walk.object(fields, line, outermost, list).map_err(|halt| walk.halt(halt))
     }
+}
+
+/// Returns the text of a field of the only object, if the parser has kept it as the file spells it.
+fn setting(value: serde_json::Value) -> Option<Bytes> {
+    if value.is_boolean() || value.is_i64() || value.is_u64() {
+        return Some(value.to_string().into());
+    }
+    Cell::deserialize(value).ok()?.text().cloned()
 }
 
 /// The list in an answer of `etcdctl` or `duet scan`.
@@ -479,9 +539,8 @@ struct Fields {
     value: Option<Cell>,
     flags: Option<f64>,
     lease: Option<f64>,
-    ttl: Option<f64>,
-    /// Duet's own fields.
-    expires_ms: Option<Cell>,
+    /// The fields that give an expiry.
+    expiries: Vec<(ExpiryField, Cell)>,
     may_expire_early: bool,
     db: Option<u64>,
     kind: Option<String>,
@@ -490,11 +549,13 @@ struct Fields {
     revision: Option<u64>,
     /// There are more keys than the answer has.
     more: bool,
+    /// It has the header of an answer of etcd.
+    has_etcd_header: bool,
     /// An item of DynamoDB.
     item: Option<serde_json::Value>,
     /// Its records stood in a list in it.
     container: bool,
-    /// The first names, and whether all fields are text.
+    /// The first names, and whether no field is a list, an object or null.
     names: Vec<String>,
     flat: bool,
 }
@@ -519,13 +580,16 @@ impl Fields {
             self.flat = false;
         } else {
             let cell: Cell = map.next_value()?;
-            self.flat &= matches!(cell, Cell::Text(_));
+            self.flat &= matches!(cell, Cell::Text(_) | Cell::Number(_) | Cell::Bool(_));
             match (&*name, cell) {
-                ("flags" | "Flags", Cell::Number(flags)) => self.flags = Some(flags),
-                ("flags" | "Flags", _) => self.flags = Some(0.0),
+                // Other files have flags, too, and many of their words would pass for base64.
+                ("flags" | "Flags", Cell::Number(flags))
+                    if flags >= 0.0 && flags.fract() == 0.0 && self.value.is_none() =>
+                {
+                    self.flags = Some(flags)
+                }
+                ("header", Cell::Object(_) | Cell::Other("an object")) => self.has_etcd_header = true,
                 ("lease", Cell::Number(lease)) => self.lease = Some(lease),
-                ("ttl", Cell::Number(ttl)) => self.ttl = Some(ttl),
-                ("expires_ms", at) => self.expires_ms = Some(at),
                 ("may_expire_early", Cell::Bool(is_marked)) => self.may_expire_early = is_marked,
                 ("db", Cell::Number(db)) => self.db = Some(db as u64),
                 ("type", Cell::Text(kind)) => self.kind = String::from_utf8(kind.into()).ok(),
@@ -533,13 +597,30 @@ impl Fields {
                     self.revision = self.revision.max(Some(at as u64))
                 }
                 ("more", Cell::Bool(more)) => self.more = more,
-                (name, cell) => self.typed.take(name, cell),
+                (name, cell) => match ExpiryField::named(name.as_bytes()) {
+                    Some(field) => self.expiries.push((field, cell)),
+                    None => self.typed.take(name, cell),
+                },
             }
         }
-        if self.names.len() < 6 {
+        if self.names.len() < NAMES_MAX {
             self.names.push(name);
         }
         Ok(())
+    }
+
+    /// Returns the expiry of the record.
+    fn expiry(&self, dialect: Dialect) -> Result<Expiry, String> {
+        let mut given = self.expiries.iter().filter(|(_, cell)| *cell != Cell::Null);
+        match (given.next(), given.next()) {
+            (None, _) => Ok(Expiry::default()),
+            // Redis answers 0 for a key in its last moment, and -2 afterwards.
+            (Some((_, Cell::Number(0.0 | -2.0))), None) if dialect == Dialect::RedisDump => {
+                Ok(Expiry { at_ms: None, ttl: Some(Duration::ZERO) })
+            }
+            (Some((field, cell)), None) => field.parse_json(cell),
+            _ => Err("the record has several of \"expires_ms\", \"ttl\" and \"ttl_ms\"; keep one of them".into()),
+        }
     }
 
     /// The dialect of a record with these fields; `None` if it has neither key nor value.
@@ -548,7 +629,9 @@ impl Fields {
         Some(match () {
             () if known && self.revision.is_some() => Dialect::Etcd,
             () if known && self.flags.is_some() => Dialect::Consul,
-            () if known && self.kind.is_some() && self.ttl.is_some() && self.db.is_some() => Dialect::RedisDump,
+            () if known && self.kind.is_some() && !self.expiries.is_empty() && self.db.is_some() => {
+                Dialect::RedisDump
+            }
             () if known || self.value.is_some() => Dialect::Records,
             () => return None,
         })

@@ -1,28 +1,38 @@
 //! `duet import`: writes the records of a file into a namespace.
 //!
 //! ```text
-//! input ── decompressed text, with its position ──▶ form ── json, tsv, csv, env, etcd ──▶ records ──▶ writer
+//! input ── decompressed text, with its position ──▶ form ── json, tsv, csv, env, … ──▶ records ──▶ effect ──▶ writer
 //! ```
 //!
-//! A file is read twice. The first pass finds its form and checks every record, so that a file with
-//! a fault stores nothing. The second one writes. JSON records and named TSV from a pipe, or with
+//! A file is read up to three times. The first pass finds its form and checks every record, so that a file with
+//! a fault stores nothing. The second one counts the values that would be replaced, for a question. The last one writes. JSON records and named TSV from a pipe, or with
 //! `--state`, are written as they are read: a pipe can be endless, and an import with a state
 //! continues after its fault.
 
 mod csv;
+mod effect;
 mod env;
 mod etcd;
+mod expiry;
 mod fault;
 mod form;
 mod input;
 mod json;
+mod properties;
+mod question;
 mod rows;
 mod state;
 mod tsv;
 mod typed;
 mod writer;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    hash::{DefaultHasher, Hash, Hasher},
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use bytes::Bytes;
 use duet_cli_common::{
@@ -34,7 +44,7 @@ use duet_cli_common::{
 };
 use duet_client::Client;
 use duet_proto::{Action, LeaseChange, Level, Mutation, NamespaceName, Op, limits};
-use duet_report::text::Named;
+use duet_report::text::{Named, some_of};
 use duet_routing::Routed;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
@@ -48,10 +58,12 @@ pub(crate) use self::input::{RECORD_MAX, TextPosition};
 use self::{
     csv::Hints,
     etcd::Snapshot,
+    expiry::Expiry,
     fault::{Fault, Halt},
     form::{Form, Told},
     input::{Input, Source},
     json::Findings,
+    question::{Repeats, ask_before_replacing},
     state::{ImportId, Progress},
     writer::{Elements, Target, Writer},
 };
@@ -74,6 +86,25 @@ struct Found {
     line: u64,
     /// The place behind it.
     end: TextPosition,
+    /// Its TTL, if the file has that in place of a time. The cluster's clock then decides, and not this machine's.
+    ttl: Option<Duration>,
+}
+
+impl Found {
+    fn new(record: Record, line: u64, end: TextPosition) -> Found {
+        Found { record, line, end, ttl: None }
+    }
+
+    fn expiring(self, Expiry { at_ms, ttl }: Expiry) -> Found {
+        Found { record: Record { expires_ms: at_ms, ..self.record }, ttl, ..self }
+    }
+}
+
+/// Returns a hash that stands for a name or a value in memory.
+fn fingerprint(of: &impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    of.hash(&mut hasher);
+    hasher.finish()
 }
 
 /// Takes the records of a file, one after another.
@@ -84,7 +115,17 @@ type Sink<'a> = &'a mut dyn FnMut(Found) -> Result<(), Halt>;
 pub struct Imported {
     /// Records written by this run.
     pub records: u64,
-    /// Bytes of the input that they took.
+    /// Written records that had no value before.
+    pub(crate) added: u64,
+    /// Written records that had another value.
+    pub(crate) replaced: u64,
+    /// Written records that had the same value.
+    pub(crate) unchanged: u64,
+    /// Records that were left out, because they have expired.
+    pub(crate) expired: u64,
+    /// Keys of etcd that were left out, because the file lacks the time of their lease.
+    pub(crate) leased: u64,
+    /// Bytes of the input that this run has read.
     pub(crate) bytes: u64,
     /// Records that an earlier run had written.
     pub(crate) skipped: u64,
@@ -97,18 +138,25 @@ pub async fn run(client: &Client, args: &Import, printer: Printer) -> Result<(),
     let done = import_file(client, args, Trust::Check).await?;
     printer.answer(&done, || {
         let rate = done.records as f64 / done.seconds.max(1e-9);
-        let skipped = if done.skipped == 0 {
-            String::new()
-        } else {
-            format!("; {} already imported before", count(done.skipped))
-        };
-        format!(
-            "{} ({}) in {:.1} s, {} a second{skipped}",
+        let mut text = format!(
+            "{} ({}) in {:.1} s, {} a second: {} added, {} replaced",
             counted(done.records, "record"),
             size(done.bytes),
             done.seconds,
             count(rate as u64),
-        )
+            count(done.added),
+            count(done.replaced),
+        );
+        let others = [
+            (done.unchanged, "unchanged"),
+            (done.records - done.added - done.replaced - done.unchanged, "not compared"),
+            (done.expired + done.leased, "skipped"),
+            (done.skipped, "already imported before"),
+        ];
+        for (number, what) in others.into_iter().filter(|(number, _)| *number > 0) {
+            text += &format!(", {} {what}", count(number));
+        }
+        text
     })
 }
 
@@ -125,7 +173,7 @@ pub enum Trust {
 pub async fn import_file(client: &Client, args: &Import, trust: Trust) -> Result<Imported, Failure> {
     // A record that may have been written is written again, as after an interruption.
     let namespace = open(client, &args.namespace, false)?.repeatable(true);
-    let job = Job::of(args);
+    let job = Job { trust, ..Job::of(args) };
     let stream = args.state.is_some() || trust == Trust::Own;
     let checking = ProgressBar::new_spinner().with_message("checking the file");
     checking.enable_steady_tick(Duration::from_millis(100));
@@ -145,7 +193,16 @@ pub async fn import_file(client: &Client, args: &Import, trust: Trust) -> Result
     begun.as_ref().map_or(Ok(()), |begun| begun.check(&import))?;
     let (done, records) = begun.map_or((TextPosition::default(), 0), |begun| (begun.done, begun.records));
     let progress = Progress { import, done, records };
+    let (comparer, may_replace) = match trust {
+        Trust::Own => (None, true),
+        Trust::Check => {
+            let (comparer, may_replace) = ask_before_replacing(&namespace, &plan, &progress, args).await?;
+            (Some(comparer), may_replace)
+        }
+    };
+
     let len = plan.len;
+    let leased = plan.findings.leased;
     let is_etcd = plan.findings.revision > 0;
     let revision = if is_etcd { continuity::revision(&namespace).await.ok().flatten() } else { None };
     let elements = match client.upgrade().await.is_ok_and(|info| info.level >= Level::FINAL_DELETES) {
@@ -153,7 +210,14 @@ pub async fn import_file(client: &Client, args: &Import, trust: Trust) -> Result
         true => Elements::Set,
         false => Elements::RemoveAndAdd,
     };
-    let target = Target { namespace, elements, has_leases: revision.is_some(), is_restore: trust == Trust::Own };
+    let target = Target {
+        namespace,
+        elements,
+        has_leases: revision.is_some(),
+        is_restore: trust == Trust::Own,
+        comparer,
+        may_replace,
+    };
     let writer = Writer::new(&target, args, bar(len), progress.clone());
     // If the state cannot be saved, the user must know before the first record is written.
     writer.save()?;
@@ -172,7 +236,7 @@ pub async fn import_file(client: &Client, args: &Import, trust: Trust) -> Result
     for (id, ttl_ms) in snapshot.iter().filter(|_| target.has_leases).flat_map(|snapshot| snapshot.leases.clone()) {
         target.namespace.routing().run(Op::Lease { id, change: LeaseChange::Grant { ttl_ms } }).await?;
     }
-    Ok(done)
+    Ok(Imported { leased, ..done })
 }
 
 /// Lets the revisions of a namespace continue above those of an etcd. Earlier releases have imported JSON without that, so
@@ -202,6 +266,7 @@ pub async fn dry_run(args: &Import, printer: Printer) -> Result<(), Failure> {
     let job = Job::of(args);
     let plan = blocking(move || job.prepare(false)).await?;
     plan.announce();
+    plan.repeats.loss().into_iter().for_each(say);
     let records = blocking(move || plan.print(printer)).await?;
     say(format!("{} would be written to {}; nothing was stored", counted(records, "record"), args.namespace));
     Ok(())
@@ -244,6 +309,7 @@ struct Job {
     file: Arc<Path>,
     namespace: NamespaceName,
     told: Told,
+    trust: Trust,
 }
 
 impl Job {
@@ -255,16 +321,19 @@ impl Job {
             certain: false,
         };
         let told = Told { format: args.format, hints };
-        Job { file: args.file.as_path().into(), namespace: args.namespace.clone(), told }
+        Job { file: args.file.as_path().into(), namespace: args.namespace.clone(), told, trust: Trust::Check }
     }
 
     /// Finds the form of the file. Checks all records, unless they can be streamed and shall be.
     fn prepare(self, stream: bool) -> Result<Plan, Failure> {
-        if self.told.format == Some(ImportFormat::Jsonl) && self.told.hints.separator.is_some() {
+        let has_no_columns =
+            matches!(self.told.format, Some(ImportFormat::Jsonl | ImportFormat::Env | ImportFormat::Properties));
+        if has_no_columns && (self.told.hints.separator.is_some() || self.told.hints.columns.is_some()) {
             return Err(Failure::usage(
-                "--delimiter is for csv and tsv, and JSON has none; leave out one of the options",
+                "--delimiter and --columns are for csv and tsv; leave out one of the options",
             ));
         }
+        let mut repeats = Repeats::default();
         let mut source = Source::of(&self.file)?;
         let len = source.len();
         let mut gzip = false;
@@ -292,7 +361,11 @@ impl Job {
                 }
                 form::recognize(&self.file, &source, self.told)?
             };
-            let findings = check(&source, form)?;
+            let mut findings = check(&source, form, self.trust, &mut repeats)?;
+            // Only the end of the file has shown that the fields of its object are the records.
+            if findings.dialect == Some(json::Dialect::Fields) {
+                findings = check(&source, Form::Json(findings.dialect), self.trust, &mut repeats)?;
+            }
             Ok((if findings.dialect.is_some() { Form::Json(findings.dialect) } else { form }, findings, None, plain))
         })();
         let (form, findings, input, plain) =
@@ -302,6 +375,7 @@ impl Job {
             source,
             form,
             findings,
+            repeats,
             input,
             gzip,
             len: len.filter(|_| plain && form != Form::Snapshot),
@@ -310,12 +384,21 @@ impl Job {
 }
 
 /// Reads all records without storing them.
-fn check(source: &Source, form: Form) -> Result<Findings, Fault> {
-    let result = read_all(source, form, None, None, &mut |Found { record, line, .. }| {
+fn check(source: &Source, form: Form, trust: Trust, repeats: &mut Repeats) -> Result<Findings, Fault> {
+    let mut values = HashMap::new();
+    let result = read_all(source, form, None, None, &mut |found| {
+        check_expiry(&found, trust)?;
+        let Found { record, line, .. } = found;
         if record.name.key().is_empty() {
             return Err(Fault::at(line, "the key is empty").into());
         }
+
         let name = Named(record.name.key().clone());
+        let value = fingerprint(&record.value);
+        if values.insert(fingerprint(&record.name), value).is_some_and(|earlier| earlier != value) {
+            repeats.note(&name, line);
+        }
+
         let op = match record.name {
             Name::Key(key) => Op::Write { mutation: Mutation::put(key, record.value) },
             Name::Element(element) => Op::Batch {
@@ -329,6 +412,12 @@ fn check(source: &Source, form: Form) -> Result<Findings, Fault> {
         Err(Halt::Fault(fault)) => Err(fault),
         Err(Halt::Enough) => Ok(Findings::default()),
     }
+}
+
+/// Refuses an expiry in another unit. The times of a backup and of a lease come from a clock, so their unit is right.
+fn check_expiry(Found { record, line, .. }: &Found, trust: Trust) -> Result<(), Fault> {
+    let doubtful = record.expires_ms.filter(|_| trust == Trust::Check && record.lease.is_none());
+    doubtful.map_or(Ok(()), expiry::check_unit).map_err(|why| Fault::at(*line, why).of_key(record.name.key()))
 }
 
 /// Hands all records of a source to `sink`. `input` is its text, if that is open. It must still be the same up to `done`.
@@ -356,6 +445,7 @@ struct Plan {
     source: Source,
     form: Form,
     findings: Findings,
+    repeats: Repeats,
     /// The open file, if its first record was read already.
     input: Option<Input>,
     gzip: bool,
@@ -364,20 +454,42 @@ struct Plan {
 }
 
 impl Plan {
+    /// Returns the plan for one more pass over a file that is no stream.
+    fn again(&self) -> Plan {
+        Plan {
+            job: self.job.clone(),
+            source: self.source.clone(),
+            findings: self.findings.clone(),
+            repeats: Repeats::default(),
+            input: None,
+            ..*self
+        }
+    }
+
     /// Says what the file has and the namespace will not.
     fn announce(&self) {
-        let Findings { expiring, flagged, leased, limited, .. } = self.findings;
+        let Findings { flagged, leased, .. } = self.findings;
         if self.form.has_heading() {
             say("the first row names the columns and is left out; to store it, add --no-heading");
         }
         if self.form == Form::Json(Some(json::Dialect::Fields)) {
             say("the file is one object: each of its fields is a record");
         }
-        for (number, what) in [(expiring, "an expiry time"), (flagged, "flags")] {
-            if number > 0 {
-                let keys = if number == 1 { "1 key has".to_owned() } else { format!("{} keys have", count(number)) };
-                say(format!("{keys} {what}, which Duet does not keep"));
+        if self.form == Form::Json(Some(json::Dialect::Consul)) {
+            say("the file is an export of Consul: its values are decoded from base64");
+        }
+        if let Form::Csv(csv) = self.form {
+            let unused = Vec::from_iter(csv.layout.unused().into_iter().map(|column| column + 1));
+            if !unused.is_empty() {
+                say(format!("--columns leaves out these columns: {}", some_of(&unused)));
             }
+            if csv.spaced {
+                say("the spaces after the separator are left out");
+            }
+        }
+        if flagged > 0 {
+            let keys = if flagged == 1 { "1 key has".to_owned() } else { format!("{} keys have", count(flagged)) };
+            say(format!("{keys} flags, which Duet does not keep"));
         }
         if leased > 0 {
             let keys = if leased == 1 { "1 key has".to_owned() } else { format!("{} keys have", count(leased)) };
@@ -385,9 +497,6 @@ impl Plan {
                 "{keys} a lease whose time the file lacks. Such keys are left out; \
                  a file of etcdctl snapshot save keeps them"
             ));
-        }
-        if limited {
-            say("the file does not have all keys: the export was limited");
         }
     }
 
@@ -400,6 +509,7 @@ impl Plan {
                 skip -= 1;
                 return Ok(());
             }
+            check_expiry(&record, self.job.trust)?;
             sink(record)
         });
         match result {
@@ -421,9 +531,11 @@ impl Plan {
                 false
             })
         };
-        self.read(None, &mut |found| {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.read(None, &mut |Found { record, ttl, .. }| {
+            let expires_ms = record.expires_ms.or(ttl.map(|ttl| (now + ttl).as_millis() as u64));
             records += 1;
-            lines += &found.record.json_line();
+            lines += &Record { expires_ms, ..record }.json_line();
             if lines.len() > 1 << 16 && !flush(&mut lines) { Err(Halt::Enough) } else { Ok(()) }
         })?;
         flush(&mut lines);

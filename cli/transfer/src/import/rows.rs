@@ -7,6 +7,7 @@ use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 use duet_report::text::shorten;
 
 use super::{
+    expiry::ExpiryField,
     fault::{Fault, Halt},
     input::Input,
 };
@@ -21,6 +22,8 @@ pub(crate) struct Layout {
     pub(crate) separator: u8,
     /// The columns of key and value, from 0.
     pub(crate) columns: (usize, usize),
+    /// The column with the expiry, if the heading names one.
+    pub(crate) expiry: Option<(usize, ExpiryField)>,
     /// The number of columns. A row with more of them may have an unquoted separator in a cell.
     pub(crate) width: usize,
 }
@@ -28,7 +31,13 @@ pub(crate) struct Layout {
 impl Layout {
     /// Two columns.
     pub(super) fn plain(separator: u8) -> Layout {
-        Layout { separator, columns: (0, 1), width: 2 }
+        Layout { separator, columns: (0, 1), expiry: None, width: 2 }
+    }
+
+    /// Returns the columns that are not imported, from 0.
+    pub(super) fn unused(self) -> Vec<usize> {
+        let used = [Some(self.columns.0), Some(self.columns.1), self.expiry.map(|(column, _)| column)];
+        (0..self.width).filter(|column| !used.contains(&Some(*column))).collect()
     }
 }
 
@@ -39,6 +48,8 @@ pub(super) struct Row {
     pub(super) line: u64,
     pub(super) key: Bytes,
     pub(super) value: Bytes,
+    /// The cell with the expiry. It is empty if there is none.
+    pub(super) expiry: Bytes,
 }
 
 /// Hands every row that is not empty to `each`.
@@ -115,9 +126,15 @@ impl Cells {
         }
     }
 
-    fn cell(&self, column: usize) -> &[u8] {
+    /// Returns the contents of a cell.
+    pub(super) fn cell(&self, column: usize) -> &[u8] {
         let start = if column == 0 { 0 } else { self.ends[column - 1] };
         &self.text[start..self.ends[column]]
+    }
+
+    /// Returns the line where the row begins.
+    pub(super) fn line(&self) -> u64 {
+        self.line
     }
 
     /// The number of columns.
@@ -163,7 +180,8 @@ impl Cells {
             return fault("the key is empty".into());
         }
         let cell = |column: usize| Bytes::copy_from_slice(self.cell(column));
-        Ok(Some(Row { line: self.line, key: cell(key), value: cell(value) }))
+        let expiry = layout.expiry.filter(|(column, _)| *column < present).map(|(column, _)| cell(column));
+        Ok(Some(Row { line: self.line, key: cell(key), value: cell(value), expiry: expiry.unwrap_or_default() }))
     }
 
     /// Checks that the parser and the writer of the file agree on the cells.
@@ -177,7 +195,7 @@ impl Cells {
         }
         let spaced =
             |column| self.cell(column).starts_with(b" ") && self.cell(column).trim_ascii_start().starts_with(b"\"");
-        if (0..self.ends.len()).any(spaced) {
+        if self.separator != b'\t' && (0..self.ends.len()).any(spaced) {
             return Err(fault("there is a space before a quote, so the quote would belong to the cell").decode(
                 &format!(
                     "python3 -c 'import csv, sys; csv.writer(sys.stdout, quoting=1).writerows(csv.reader(open(sys.argv[1] if \

@@ -42,8 +42,9 @@ impl TypedFields {
             Some("counter") => Err(" is a counter, whose number belongs in \"counter\" instead of \"value\"".into()),
             Some("set") => Err(" is a set, whose member belongs in \"member\" instead of \"value\"".into()),
             Some("map") => Err(" is a map, whose value belongs in \"field_value\" instead of \"value\"".into()),
-            _ if self.is_empty() => Ok(()),
-            _ => Err(ONE_OF.into()),
+            _ if !self.is_empty() => Err(ONE_OF.into()),
+            None | Some("string") => Ok(()),
+            Some(_) => Err(": Duet has no place for the field \"type\" of a plain value; remove it".into()),
         }
     }
 
@@ -74,19 +75,6 @@ impl TypedFields {
 /// Returns the record of an element without an end.
 pub(super) fn element(element: Element, value: Bytes) -> Record {
     Record::new(Name::Element(element), value)
-}
-
-/// Returns the time in the field `expires_ms`.
-pub(super) fn deadline(cell: Cell) -> Result<Option<u64>, &'static str> {
-    let wrong = "\"expires_ms\" must be a number of milliseconds since 1970, such as 4102444800000";
-    match cell {
-        Cell::Null => Ok(None),
-        Cell::Number(ms) if ms >= 0.0 => Ok(Some(ms as u64)),
-        Cell::Text(text) => {
-            str::from_utf8(text.trim_ascii()).ok().and_then(|text| text.parse().ok()).map(Some).ok_or(wrong)
-        }
-        _ => Err(wrong),
-    }
 }
 
 /// Returns a string, or a whole number as decimal text.

@@ -23,7 +23,12 @@ use tokio::{
     time::{Duration, Instant},
 };
 
-use super::{Ahead, Found, Imported, Name, Record, TextPosition, fault::named, state::Progress};
+use super::{
+    Ahead, Found, Imported, Name, Record, TextPosition,
+    effect::{Comparer, Effect},
+    fault::named,
+    state::Progress,
+};
 use crate::args::Import;
 
 /// The time between two writes of the state.
@@ -42,10 +47,8 @@ pub(super) struct Writer<'a> {
     /// Records in order, from the first one without an acknowledgement: where each ends, and
     /// whether it has one.
     pending: VecDeque<(TextPosition, bool)>,
-    /// Records that this run has written.
-    written: u64,
-    /// Records that were left out, because their lifetime has ended.
-    ended: u64,
+    /// The counts of this run.
+    done: Imported,
     /// Keys in flight.
     keys: HashSet<Name>,
 }
@@ -57,6 +60,10 @@ pub(super) struct Target {
     /// Whether the namespace is strong. An eventual one knows a lease only by its values.
     pub(super) has_leases: bool,
     pub(super) is_restore: bool,
+    /// The reader of present values. A restore has none.
+    pub(super) comparer: Option<Comparer>,
+    /// Whether the user has accepted that values are replaced.
+    pub(super) may_replace: bool,
 }
 
 /// The way in which an element gets its value.
@@ -90,15 +97,33 @@ impl Elements {
 }
 
 impl Target {
+    /// Compares a record and writes it. Returns its effect, or `None` if it has expired.
+    async fn import(&self, record: Record, ttl: Option<Duration>) -> Result<Option<Effect>, Failure> {
+        let effect = match &self.comparer {
+            Some(comparer) => within_quota(|| comparer.effect(&record)).await?,
+            None => Effect::Unknown,
+        };
+        match effect {
+            Effect::Replaces if !self.may_replace => {
+                Err(Failure::failed("it has another value; add --yes to replace values"))
+            }
+            Effect::Unknown if !self.may_replace => {
+                Err(Failure::failed("it may have a value that you cannot read; add --yes to replace values"))
+            }
+            _ => Ok(within_quota(|| self.write(record.clone(), ttl)).await?.then_some(effect)),
+        }
+    }
+
     /// Writes a record, unless its end has passed. Returns whether it did.
-    async fn write(&self, Record { name, value, expires_ms, lease, .. }: Record) -> Result<bool, ClientError> {
+    async fn write(&self, record: Record, ttl: Option<Duration>) -> Result<bool, ClientError> {
+        let Record { name, value, expires_ms, lease, .. } = record;
         let namespace = &self.namespace;
         if let Some((id, ttl_ms)) = lease {
             return self.write_leased(name.key().clone(), value, id, ttl_ms).await.map(|()| true);
         }
         let left = match expires_ms {
             Some(at_ms) => Some(namespace.time_until(at_ms).await?),
-            None => None,
+            None => ttl,
         };
         match (name, left) {
             (_, Some(left)) if left < Duration::from_millis(1) => return Ok(false),
@@ -134,7 +159,15 @@ impl Target {
 impl<'a> Writer<'a> {
     pub(super) fn new(target: &'a Target, args: &'a Import, bar: ProgressBar, progress: Progress) -> Writer<'a> {
         bar.set_position(progress.done.offset);
-        Writer { target, args, bar, progress, pending: VecDeque::new(), written: 0, ended: 0, keys: HashSet::new() }
+        Writer {
+            target,
+            args,
+            bar,
+            progress,
+            pending: VecDeque::new(),
+            done: Imported::default(),
+            keys: HashSet::new(),
+        }
     }
 
     /// Writes all records. On Ctrl-C or the first failure it waits for those in flight.
@@ -157,7 +190,7 @@ impl<'a> Writer<'a> {
             // A record whose key is in flight waits until it is not.
             if end.is_none()
                 && flying.len() < self.args.concurrency as usize
-                && let Some((Found { record, line, end }, room)) =
+                && let Some((Found { record, line, end, ttl }, room)) =
                     next.take_if(|(found, _)| !self.must_wait(&found.record.name))
             {
                 let number = self.progress.records + self.pending.len() as u64;
@@ -167,7 +200,7 @@ impl<'a> Writer<'a> {
                 self.keys.insert(name.clone());
                 let target = self.target;
                 flying.push(async move {
-                    let result = write_in_time(target, record).await;
+                    let result = target.import(record, ttl).await;
                     drop(room);
                     (number, line, name, result)
                 });
@@ -179,15 +212,15 @@ impl<'a> Writer<'a> {
                 Some((number, line, name, result)) = flying.next() => {
                     self.keys.remove(&name);
                     match result {
-                        Ok(written) => {
-                            self.ended += u64::from(!written);
+                        Ok(effect) => {
+                            self.count(effect);
                             self.acknowledged(number);
                         }
-                        Err(error) => {
+                        Err(failure) => {
                             let file = named(&self.args.file);
                             let key = shorten(name.key(), 40);
                             let what = format!("{file}: line {line}: cannot write key {key}");
-                            keep_worst(&mut end, Failure::from(error).context(what));
+                            keep_worst(&mut end, failure.context(what));
                         }
                     }
                 }
@@ -211,15 +244,15 @@ impl<'a> Writer<'a> {
                 "warning: {records} may expire early, because a node without the time of the cluster gave the TTL"
             ));
         }
-        if self.ended > 0 {
-            say(format!("{} left out, because the time in expires_ms has passed", counted(self.ended, "record")));
+        if self.done.expired > 0 {
+            say(format!("{} left out, because the expiry has passed", counted(self.done.expired, "record")));
         }
         self.finish(end.unwrap_or(Ok(())))?;
         Ok(Imported {
-            records: self.written,
             bytes: self.progress.done.offset - from,
             skipped,
             seconds: started.elapsed().as_secs_f64(),
+            ..self.done
         })
     }
 
@@ -229,9 +262,20 @@ impl<'a> Writer<'a> {
         self.keys.contains(name) || self.keys.contains(&Name::Key(name.key().clone()))
     }
 
+    fn count(&mut self, effect: Option<Effect>) {
+        // A restore compares the number of records with that of the backup, which includes the expired ones.
+        self.done.records += u64::from(effect.is_some() || self.target.is_restore);
+        match effect {
+            Some(Effect::Adds) => self.done.added += 1,
+            Some(Effect::Replaces) => self.done.replaced += 1,
+            Some(Effect::Repeats) => self.done.unchanged += 1,
+            Some(Effect::Unknown) => {}
+            None => self.done.expired += 1,
+        }
+    }
+
     /// Takes note of one answer, and moves the progress up to the first record without one.
     fn acknowledged(&mut self, number: u64) {
-        self.written += 1;
         if let Some(slot) = self.pending.get_mut((number - self.progress.records) as usize) {
             slot.1 = true;
         }
@@ -267,7 +311,7 @@ impl<'a> Writer<'a> {
                     Some(_) if saved.is_ok() => "; run the same command again to continue from there",
                     Some(_) => "",
                 };
-                match self.written {
+                match self.done.records {
                     0 => {}
                     1 => say(format!("1 record is written{hint}")),
                     records => say(format!("{} records are written{hint}", count(records))),
@@ -278,16 +322,19 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Writes a record, and waits while the namespace is at its quota of requests.
-async fn write_in_time(target: &Target, record: Record) -> Result<bool, duet_client::ClientError> {
+/// Makes a request, and waits while the namespace is at its quota of requests.
+pub(super) async fn within_quota<T, F>(request: impl Fn() -> F) -> Result<T, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
     loop {
-        match target.write(record.clone()).await {
+        match request().await {
             Err(error)
                 if matches!(error.cluster(), Some(Error::QuotaExceeded { quota: QuotaLimit::Requests(1..), .. })) =>
             {
                 tokio::time::sleep(QUOTA_PAUSE).await;
             }
-            written => return written,
+            answer => return answer,
         }
     }
 }

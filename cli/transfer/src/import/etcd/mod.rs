@@ -112,11 +112,7 @@ impl Snapshot {
                 continue;
             }
             let expires_ms = known.map(|(_, ttl_ms)| now_ms.saturating_add(ttl_ms));
-            sink(Found {
-                record: Record { expires_ms, lease: known, ..Record::plain(key.into(), value) },
-                line,
-                end,
-            })?;
+            sink(Found::new(Record { expires_ms, lease: known, ..Record::plain(key.into(), value) }, line, end))?;
         }
         Ok(findings)
     }

@@ -43,7 +43,7 @@ impl Import {
     }
 
     async fn run(&self, stop: Option<Duration>) -> Result<(), String> {
-        duet(&self.client, &["import", &self.name], self.file.path(), stop).await
+        duet(&self.client, &["import", "--yes", &self.name], self.file.path(), stop).await
     }
 
     /// Imports the file again and again. Returns the number of complete imports.
