@@ -400,7 +400,7 @@ pub(crate) struct Del {
     /// Number of keys to delete at the same time
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=8192))]
     pub(crate) concurrency: u32,
-    /// Delete all keys of the namespace without asking
+    /// Delete a range without asking
     #[arg(short, long)]
     pub(crate) yes: bool,
 }
@@ -541,7 +541,10 @@ pub(crate) struct Issue {
 pub(crate) struct History(pub(crate) Option<Retention>);
 
 fn history(text: &str) -> Result<History, String> {
-    let keep = match text.parse::<u64>() {
+    if text.parse::<f64>().is_ok_and(|number| number > 0.0) {
+        return Err(format!("{text} needs a unit: {text}h for hours, {text}d for days, or {text}rev for revisions"));
+    }
+    let keep = match text.strip_suffix("rev").unwrap_or(text).parse::<u64>() {
         _ if text == "off" => None,
         Ok(0) => return Err("use `off` for none".into()),
         Ok(revisions) => Some(Retention::Revisions(revisions)),
@@ -592,7 +595,8 @@ mod tests {
     #[test]
     fn a_history_is_a_time_or_a_number() {
         assert_eq!(history("off"), Ok(History(None)));
-        assert_eq!(history("1000"), Ok(History(Some(Retention::Revisions(1000)))));
+        assert!(history("24").is_err() && history("1.5").is_err() && history("0rev").is_err());
+        assert_eq!(history("1000rev"), Ok(History(Some(Retention::Revisions(1000)))));
         assert_eq!(history("10m"), Ok(History(Some(Retention::Millis(600_000)))));
         assert!(history("0").is_err() && history("").is_err() && history("-1").is_err());
     }

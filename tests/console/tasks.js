@@ -153,6 +153,9 @@ async function switchWhileNodesDie(page, user) {
   await user.sees("Plan: from strong to eventual");
   await look(page, "plan");
   await user.press("Switch to eventual");
+  await user.type("To confirm", "orders");
+  assert.equal(mode(), "strong");
+  await user.press("Switch now");
   await user.sees(/orders is eventual.*Writesup to/);
   assert.equal(mode(), "eventual");
   await look(page, "switched");

@@ -19,15 +19,17 @@ export const isJustCreated = (name) => created !== null && created.name === name
 
 /** @param {string} text */
 function retention(text) {
-  const [, number, unit] = text.match(/^([1-9]\d{0,8}) *([smhd]?)$/) ?? [];
-  if (!number) throw new Error("the history must be a time such as 10m, 24h or 7d, or a number of revisions");
-  return unit ? { ms: number * UNITS[unit] } : { revisions: +number };
+  const [, number, unit] = text.match(/^([1-9]\d{0,8}) *([smhd]|rev)$/) ?? [];
+  if (!number) throw new Error("the history must be a time such as 10m, 24h or 7d, or a number of revisions such as 1000rev");
+  return unit === "rev" ? { revisions: +number } : { ms: number * UNITS[unit] };
 }
+
+const COPIES = "The number of disks that have a write before it is acknowledged. By default two, or one if no second replica answers.";
 
 async function run({ name, mode, replicas, copies, history }) {
   const kept = mode === "strong" && history.trim() && retention(history.trim());
   if (!/^[a-z\d._-]+$/.test(name)) throw new Error("a name may have only a-z, 0-9, dots, underscores and hyphens");
-  await duet.createNamespace(name, { mode, replicas: +replicas, copies: mode === "eventual" ? +copies : undefined });
+  await duet.createNamespace(name, { mode, replicas: +replicas, copies: mode === "eventual" && copies ? +copies : undefined });
   try {
     if (kept) await duet.request("PUT", `/v1/ns/${name}/retention`, kept);
   } catch (cause) {
@@ -46,8 +48,8 @@ export function createNamespace(nodes) {
     form.choice("mode", "Mode", [["strong"], ["eventual"]], `${MODES[form.values.mode]} You can switch later.`),
     form.text("replicas", "Replicas", number(nodes, "The number of nodes that store the data.")),
     form.values.mode === "strong"
-      ? form.text("history", "History", { placeholder: "none", hint: "Keeps earlier values for a time, such as 24h, or for a number of revisions." })
-      : form.text("copies", "Copies", number(form.values.replicas, "The number of disks that have a write before it is acknowledged.")),
+      ? form.text("history", "History", { placeholder: "none", hint: "Keeps earlier values for a time, such as 24h, or for a number of revisions, such as 1000rev." })
+      : form.text("copies", "Copies", { ...number(form.values.replicas, COPIES), required: false, placeholder: "auto" }),
   ];
-  ask({ title: "New namespace", action: "Create", values: { mode: "strong", replicas: String(Math.min(3, nodes)), copies: "1", history: "" }, body, run });
+  ask({ title: "New namespace", action: "Create", values: { mode: "strong", replicas: String(Math.min(3, nodes)), copies: "", history: "" }, body, run });
 }

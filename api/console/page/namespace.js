@@ -79,8 +79,8 @@ function settings(row, { history, terms }) {
     facts(
       ["Guarantee", row.mode === "strong" ? "linearizable; needs a majority" : "takes writes in a partition"],
       ["Epoch", row.epoch],
-      ["Copies of a write", row.mode === "eventual" ? row.copies : "a majority"],
-      ["History", history && (kept ? (kept.Millis ? span(kept.Millis) : counted(kept.Revisions, "revision")) : "none")],
+      ["Copies of a write", row.mode === "eventual" ? `at least ${row.copies}` : "a majority"],
+      ["History", history && (kept && row.mode === "strong" ? (kept.Millis ? span(kept.Millis) : counted(kept.Revisions, "revision")) : "none")],
       ["Recorded requests", terms?.recording.requests],
     ),
   );

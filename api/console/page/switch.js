@@ -47,6 +47,13 @@ async function countDown(excluded, start) {
   if (!form.isClosed) run();
 }
 
+/** Names the losses of a switch, and calls `start` when the user has accepted them. */
+function confirmCosts(namespace, costs, start) {
+  const run = async () => (form.close(), start(), "The switch begins.");
+  const body = () => costs.map((text) => h("p.notice.warning", sentence(text)));
+  const form = ask({ title: `Switch ${namespace} to eventual?`, action: "Switch now", danger: true, confirm: namespace, body, run });
+}
+
 const other = (word) => (word === "strong" ? "eventual" : "strong");
 
 export function switchPage({ name: namespace }, latest) {
@@ -130,7 +137,7 @@ export function switchPage({ name: namespace }, latest) {
     );
   }
 
-  function planned({ from, to, members, blocks, notes, stopped_ms }) {
+  function planned({ from, to, members, blocks, notes, costs, stopped_ms }) {
     const toggle = (node) => () => {
       without = without.includes(node) ? without.filter((other) => other !== node) : [...without, node];
       plan.refresh();
@@ -141,7 +148,7 @@ export function switchPage({ name: namespace }, latest) {
       [node, `Node ${node}`, reachable ? state("good", text.replace(/^member/, "replica")) : state("bad", "down"), ranked(keys), ranked(writes), leaveOut(node)].slice(0, columns.length + 1);
     const excluded = to === "strong" ? without : [];
     const start = () => watch(to, { wait: false, without: excluded });
-    const begin = excluded.length ? () => countDown(excluded, start) : start;
+    const begin = excluded.length ? () => countDown(excluded, start) : costs.length ? () => confirmCosts(namespace, costs, start) : start;
     return h(
       "section.card",
       { key: "plan", "aria-labelledby": "plan" },

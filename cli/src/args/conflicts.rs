@@ -29,4 +29,7 @@ pub(crate) struct Conflicts {
     /// Remove all conflicts of the selected keys from the list
     #[arg(long, group = "action")]
     pub(crate) dismiss_all: bool,
+    /// With --dismiss-all: do not ask for confirmation
+    #[arg(long, short)]
+    pub(crate) yes: bool,
 }

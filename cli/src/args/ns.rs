@@ -23,12 +23,13 @@ pub(crate) enum Ns {
         /// Ids of the nodes that hold the replicas, separated by commas
         #[arg(long = "nodes", alias = "members", value_delimiter = ',', value_name = "ID")]
         members: Vec<NodeId>,
-        /// Number of replicas that sync a write before it is acknowledged, in eventual mode
-        #[arg(long, default_value_t = 1)]
+        /// Number of replicas that sync a write before it is acknowledged, in eventual mode; auto
+        /// waits for a second replica as long as one answers
+        #[arg(long, default_value = "auto", value_parser = parse_copies)]
         copies: u32,
-        /// Keep a history of earlier values for this time, such as 10m or 7d, or for this number of
-        /// revisions, in strong mode [default: off]
-        #[arg(long, value_parser = super::history, value_name = "TIME|NUMBER")]
+        /// Keep a history of earlier values for a time, such as 10m or 7d, or for a number of
+        /// revisions, such as 1000rev, in strong mode [default: off]
+        #[arg(long, value_parser = super::history, value_name = "LENGTH")]
         history: Option<History>,
     },
     /// List all namespaces
@@ -104,13 +105,16 @@ pub(crate) enum Ns {
         /// Number of replicas, from 1 to 9
         replicas: u32,
     },
-    /// Set how long a strong namespace keeps its history; without TIME, print it
+    /// Set how long a strong namespace keeps its history; without LENGTH, print it
     SetHistory {
         /// Name of the namespace
         name: NamespaceName,
-        /// Such as 10m or 7d, a number of revisions, or `off`
-        #[arg(value_parser = super::history, value_name = "TIME|NUMBER|off")]
+        /// A time such as 10m or 7d, a number of revisions such as 1000rev, or `off`
+        #[arg(value_parser = super::history, value_name = "LENGTH|off")]
         history: Option<History>,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Let a strong namespace accept deferred writes without its quorum; without a value, print the setting
     SetDeferred {
@@ -132,6 +136,9 @@ pub(crate) enum Ns {
         name: NamespaceName,
         /// The revision, as of which it can still be read; a future one stands for the present one
         revision: u64,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Set how many replicas sync a write to an eventual namespace before it is acknowledged
     ///
@@ -139,7 +146,8 @@ pub(crate) enum Ns {
     SetCopies {
         /// Name of the namespace
         name: NamespaceName,
-        /// Number of replicas, from 1 to all
+        /// Number of replicas, from 1 to all; auto waits for a second replica as long as one answers
+        #[arg(value_parser = parse_copies)]
         copies: u32,
     },
 }
@@ -183,4 +191,12 @@ pub(crate) struct Verify {
     /// Time limit for the replicas to reach the same position, such as 10s
     #[arg(long, default_value = "10s", value_parser = parse_span, value_name = "TIME")]
     pub(crate) within: Duration,
+}
+
+fn parse_copies(text: &str) -> Result<u32, &'static str> {
+    match text.parse() {
+        Ok(copies @ 1..) => Ok(copies),
+        _ if text.eq_ignore_ascii_case("auto") => Ok(duet_client::NewNamespace::AUTO_COPIES),
+        _ => Err("expected auto, or a number of replicas from 1 on"),
+    }
 }

@@ -36,6 +36,13 @@ pub(super) async fn run(client: &Client, args: &Conflicts, printer: Printer) -> 
         let expect = args.expect.map(Expect::Stamp).or(args.absent.then_some(Expect::Absent));
         return put_back(&namespace, find(id)?, expect, printer).await;
     }
+    if args.dismiss_all && !listed.is_empty() {
+        let loss = format!(
+            "the losing writes of {} cannot be put back afterwards",
+            counted(listed.len() as u64, "conflict")
+        );
+        duet_cli_common::prompt::accept(&[loss], args.yes, "Dismiss all?")?;
+    }
     if args.dismiss_all || args.dismiss.is_some() {
         let chosen = args.dismiss.map(find).transpose()?.map_or(&listed[..], std::slice::from_ref);
         for conflict in chosen {

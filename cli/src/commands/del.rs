@@ -8,7 +8,7 @@ use duet_cli_common::{
     entries::{Listing, Row},
     failure::{Failure, keep_worst},
     output::{Printer, count, counted, on_terminal, say},
-    prompt::confirm,
+    prompt::{accept, confirm},
 };
 use duet_client::{Client, ClientError, Error, KeyRange, Namespace, Stamp, Submitted, limits};
 use duet_report::text::{escape, shorten};
@@ -65,10 +65,16 @@ async fn single(client: &Client, args: &Del, printer: Printer) -> Result<(), Fai
 
 async fn range(client: &Client, args: &Del, printer: Printer) -> Result<(), Failure> {
     let range = args.range.resolve()?;
-    // A variable that is not set makes an empty prefix.
-    if range.start.is_empty() && range.end.is_none() && !args.yes && !args.dry_run {
-        confirm(&args.namespace, &format!("This deletes all keys in {}.", args.namespace))?;
+    if !args.yes && !args.dry_run {
+        // A variable that is not set makes an empty prefix.
+        if range.start.is_empty() && range.end.is_none() {
+            confirm(&args.namespace, &format!("This deletes all keys in {}.", args.namespace))?;
+        } else {
+            let loss = super::loss::of_range(&open(client, &args.namespace, false)?, &range).await?;
+            accept(loss.as_slice(), false, "Delete the range?")?;
+        }
     }
+
     let started = Instant::now();
     let listing =
         Listing::new(&open(client, &args.namespace, args.dry_run)?, range.clone(), limits::SCAN_ENTRIES, true);

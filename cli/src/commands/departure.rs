@@ -5,11 +5,14 @@ use std::collections::BTreeMap;
 use duet_cli_common::{
     failure::Failure,
     output::{count, say},
-    prompt::agree,
+    prompt::{accept, agree},
 };
 use duet_client::{Client, NodeId};
 use duet_proto::{NodeReport, deferred::OutboxStatus};
 use duet_report::{collect, text::some_of};
+
+/// How often a node that may have deferred writes is asked again, before it counts as silent.
+const REPEATS: usize = 4;
 
 /// A node that is about to be removed or replaced.
 pub(super) struct Departure {
@@ -23,7 +26,15 @@ impl Departure {
         let topology = client.topology().await.or_else(|error| client.last_topology().ok_or(error))?;
         let started = Vec::from_iter(topology.nodes.iter().filter(|known| known.boot.0 > 0).map(|known| known.id));
         let asked = if started.contains(&node) { &started[..] } else { &[] };
-        Ok(Departure { node, reports: collect::reports_of(client, asked).await })
+        let mut reports = collect::reports_of(client, asked).await;
+
+        // A busy node can miss the short deadline of a report. Only its own report says what would be lost with it.
+        for _ in 0..REPEATS {
+            if !reports.contains_key(&node) && !collect::deferring(&reports).is_empty() {
+                reports.extend(collect::reports_of(client, &[node]).await);
+            }
+        }
+        Ok(Departure { node, reports })
     }
 
     pub(super) fn answers(&self) -> bool {
@@ -39,13 +50,10 @@ impl Departure {
         let node = self.node;
         let Some(own) = self.reports.get(&node) else {
             let names = collect::deferring(&self.reports);
-            if !names.is_empty() {
-                say(format!(
-                    "warning: node {node} does not answer, and deferred writes to {} may be lost with it",
-                    some_of(&names)
-                ));
-            }
-            return Ok(());
+            let loss = (!names.is_empty()).then(|| {
+                format!("node {node} does not answer, and deferred writes to {} may be lost with it", some_of(&names))
+            });
+            return accept(loss.as_slice(), yes, "Continue?");
         };
 
         let listed = Vec::from_iter(own.outboxes.iter().filter(|outbox| outbox.waiting + outbox.refused > 0));
@@ -71,8 +79,7 @@ impl Departure {
         }
         if signers.contains(&node) {
             say(format!(
-                "node {node} is a signer: once it has left, erase its pki/ca.key, and revoke the context on its \
-                 machine: duet client revoke admin@node-{node}"
+                "node {node} is a signer: it erases its pki/ca.key when it leaves, and the context on its machine ends"
             ));
         }
         Ok(())

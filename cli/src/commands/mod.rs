@@ -14,6 +14,7 @@ mod get;
 mod invitations;
 mod join;
 mod lock;
+mod loss;
 mod node;
 mod ns;
 mod pki;

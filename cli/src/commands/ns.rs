@@ -5,13 +5,13 @@ use std::{collections::BTreeMap, time::Duration};
 use duet_cli_common::{
     entries::next_item,
     failure::{Exit, Failure},
-    output::{Printer, counted, label, on_terminal, say, span, table},
-    prompt::confirm,
+    output::{Printer, label, on_terminal, say, table},
+    prompt::{accept, confirm},
 };
 use duet_client::{Admin, Client, ClientError, NewNamespace, SettingsChange, SwitchInfo};
 use duet_proto::{
     KeyRange, LateState, LateWrite, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Phase, Query, Response,
-    Retention, Safeguards,
+    Safeguards, Topology,
 };
 use duet_report::{
     collect::report,
@@ -26,7 +26,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     args::{History, Ns},
-    commands::{deferred::error_of, quotas, switch, verify},
+    commands::{deferred::error_of, loss, quotas, switch, verify},
 };
 
 /// The number of late writes that are listed for each member.
@@ -42,27 +42,18 @@ pub(super) async fn run(client: &Client, args: Ns, printer: Printer) -> Result<E
             let info = admin.create_namespace(name.as_str(), new).await?;
             if let Some(History(keep)) = history {
                 admin.set_history(name.as_str(), keep).await?;
+                if keep.is_some() && mode == Mode::Eventual {
+                    tell_inactive(&name, "a history");
+                }
             }
             brief(&info, printer)
         }
-        Ns::Compact { name, revision } => {
+        Ns::Compact { name, revision, yes } => {
+            accept(loss::of_compaction(client, &name, revision).await?.as_slice(), yes, "Delete these values?")?;
             admin.compact(name.as_str(), revision).await?;
             printer.answer(&json!({ "namespace": name, "compacted": revision }), String::new)
         }
-        Ns::SetHistory { name, history } => {
-            let reader = admin.or_local();
-            let history = match history {
-                Some(History(keep)) => admin.set_history(name.as_str(), keep).await?,
-                None => reader.history(name.as_str()).await?,
-            };
-            tell_if_local(&reader);
-            let text = match history {
-                None => "off".to_owned(),
-                Some(Retention::Revisions(count)) => counted(count, "revision"),
-                Some(Retention::Millis(ms)) => span(ms),
-            };
-            printer.answer(&json!({ "namespace": name, "history": history }), || text)
-        }
+        Ns::SetHistory { name, history, yes } => set_history(client, &name, history, yes, printer).await,
         Ns::SetDeferred { name, deferred } => set_deferred(client, &name, deferred, printer).await,
         Ns::Place(args) => super::balance::place(client, &args, printer).await,
         Ns::Pin { name } => pin(client, &name, true, printer).await,
@@ -110,6 +101,9 @@ pub(super) async fn run(client: &Client, args: Ns, printer: Printer) -> Result<E
         }
         Ns::SetCopies { name, copies } => brief(&admin.set_copies(name.as_str(), copies).await?, printer),
         Ns::Delete { name, yes } => {
+            if let Some(loss) = loss::of_silent_replicas(client, &name).await {
+                say(format!("warning: {loss}"));
+            }
             if !yes {
                 confirm(&name, &format!("This deletes all data in {name} on every node."))?;
             }
@@ -150,6 +144,46 @@ async fn protect(client: &Client, name: &NamespaceName, protected: bool, printer
     printer.answer(&json!({ "namespace": name, "protected": protected }), String::new)
 }
 
+async fn set_history(
+    client: &Client,
+    name: &NamespaceName,
+    new: Option<History>,
+    yes: bool,
+    printer: Printer,
+) -> Result<(), Failure> {
+    let reader = client.admin().or_local();
+    let history = match new {
+        Some(History(keep)) => {
+            accept(loss::of_retention(client, name, keep).await?.as_slice(), yes, "Shorten the history?")?;
+            client.admin().set_history(name.as_str(), keep).await?
+        }
+        None => reader.history(name.as_str()).await?,
+    };
+    tell_if_local(&reader);
+
+    let active = history.is_some() && takes_effect(client, name, "a history").await;
+    let document = json!({ "namespace": name, "history": history, "active": active });
+    printer.answer(&document, || history.map_or("off".into(), loss::length))
+}
+
+/// Returns whether a setting of strong mode applies now, and tells the user if it does not.
+async fn takes_effect(client: &Client, name: &NamespaceName, feature: &str) -> bool {
+    let mode_in =
+        |topology: &Topology| topology.namespaces.iter().find(|info| info.name == *name).map(|info| info.mode);
+    let is_eventual = client.topology().await.is_ok_and(|topology| mode_in(&topology) == Some(Mode::Eventual));
+    if is_eventual {
+        tell_inactive(name, feature);
+    }
+    !is_eventual
+}
+
+fn tell_inactive(name: &NamespaceName, feature: &str) {
+    say(format!(
+        "warning: {name} is eventual, and only a strong namespace has {feature}. The setting has no effect until: \
+         duet ns switch {name} --to strong"
+    ));
+}
+
 async fn set_deferred(
     client: &Client,
     name: &NamespaceName,
@@ -162,7 +196,9 @@ async fn set_deferred(
         None => reader.settings(name.as_str()).await?,
     };
     tell_if_local(&reader);
-    let document = json!({ "namespace": name, "deferred": settings.deferred });
+
+    let active = settings.deferred && takes_effect(client, name, "deferred writes").await;
+    let document = json!({ "namespace": name, "deferred": settings.deferred, "active": active });
     printer.answer(&document, || if settings.deferred { "on" } else { "off" }.into())
 }
 
@@ -231,6 +267,7 @@ struct Shown<'a> {
     pinned: bool,
     protected: bool,
     deferred: bool,
+    auto_copies: bool,
     restoring: bool,
     agreed: bool,
     converged: Option<bool>,
@@ -244,6 +281,9 @@ struct Shown<'a> {
 #[derive(Serialize)]
 struct LateWrites {
     writes: Vec<Late>,
+    /// The members that have more late writes than are listed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    more: Vec<NodeId>,
     unreachable: BTreeMap<NodeId, String>,
 }
 
@@ -268,6 +308,7 @@ async fn show(client: &Client, name: &NamespaceName, late: bool, printer: Printe
         pinned,
         protected: settings.protected,
         deferred: settings.deferred,
+        auto_copies: info.copies == 1 && !settings.one_copy,
         restoring,
         agreed: row.is_none_or(|row| row.agreed),
         converged: row.and_then(|row| row.converged),
@@ -297,7 +338,19 @@ async fn show(client: &Client, name: &NamespaceName, late: bool, printer: Printe
             text +=
                 &format!("\nthe namespace is protected; duet ns unprotect {name} allows to delete or replace it\n");
         }
-        if shown.deferred {
+        if info.mode == Mode::Eventual && info.copies == 1 {
+            text += &match shown.auto_copies {
+                true => {
+                    "\ncopies are auto: a write waits for a second disk as long as a second replica answers\n".into()
+                }
+                false => {
+                    format!("\na write waits for one disk only; to wait for two: duet ns set-copies {name} auto\n")
+                }
+            };
+        }
+        if shown.deferred && info.mode == Mode::Eventual {
+            text += "\nthe namespace will accept deferred writes after a switch to strong\n";
+        } else if shown.deferred {
             text += &format!("\nthe namespace accepts deferred writes; duet deferred {name} lists them\n");
         }
         if restoring {
@@ -318,16 +371,20 @@ async fn late_writes(client: &Client, switches: &SwitchInfo) -> LateWrites {
     let name = &switches.namespace.name;
     let ask = nodes.into_iter().map(|node| {
         let admin = admin.clone();
-        async move { (node, admin.late(name.as_str(), node, LATE).await) }
+        async move { (node, admin.late(name.as_str(), node, LATE + 1).await) }
     });
-    let mut late = LateWrites { writes: Vec::new(), unreachable: BTreeMap::new() };
+    let mut late = LateWrites { writes: Vec::new(), more: Vec::new(), unreachable: BTreeMap::new() };
     let answers = futures::future::join_all(ask).await;
     let deadline = Instant::now() + client.options().timeout;
     for (node, answer) in answers {
         match answer {
-            Ok(writes) => {
+            Ok(mut writes) => {
                 if past::is_unlisted(&switches.owed, node, &writes) {
                     late.unreachable.insert(node, past::UNLISTED.into());
+                }
+                if writes.len() > LATE as usize {
+                    writes.truncate(LATE as usize);
+                    late.more.push(node);
                 }
                 let judge = async |write: LateWrite| {
                     let superseded = is_superseded(client, name, &write, deadline).await;
@@ -367,6 +424,9 @@ impl LateWrites {
             };
         } else {
             text += &past::render_late(&self.writes);
+        }
+        for node in &self.more {
+            text += &format!("node {node} has more late writes; only its first {LATE} are shown\n");
         }
         for (node, why) in &self.unreachable {
             let owed = switches.owed.iter().any(|(owed, _)| owed == node);

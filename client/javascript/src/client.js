@@ -1,5 +1,6 @@
 import * as check from "./arguments.js";
 import { encodeJson, typeOf } from "./encoding.js";
+import { environment } from "./environment.js";
 import { DuetError } from "./error.js";
 import { Namespace } from "./namespace.js";
 import { CALL } from "./options.js";
@@ -17,7 +18,7 @@ import { pause } from "./waiting.js";
 /** @typedef {{ id: number, address: string, reachable: boolean }} NodeInfo */
 /** @typedef {{ cluster: string, healthy: boolean, problems: string[], notes: string[], nodes: NodeInfo[] }} Status */
 /** @typedef {{ node: number, reachable: boolean, state: string, keys: number | null, writes: number | null }} Member */
-/** @typedef {{ from: Mode, to: Mode, members: Member[], blocks: string[], notes: string[], stopped_ms: number | null }} Plan */
+/** @typedef {{ from: Mode, to: Mode, members: Member[], blocks: string[], notes: string[], costs: string[], stopped_ms: number | null }} Plan */
 
 /** The time between two looks at a switch. */
 const SWITCH_POLL = 50;
@@ -42,6 +43,15 @@ export class Client {
    */
   constructor(addresses, options = {}) {
     this.#transport = new Transport(addresses, check.options(options, OPTIONS));
+  }
+
+  /**
+   * Returns a client for the variables of `client.env`: `DUET_URLS`, `DUET_CACERT`, `DUET_CERT` and `DUET_KEY`. It needs Node.js.
+   * @param {Omit<Options, "fetch">} options
+   */
+  static fromEnv(options = {}) {
+    const { addresses, fetch } = environment();
+    return new Client(addresses, { ...check.options(options, OPTIONS), fetch });
   }
 
   /**

@@ -37,6 +37,7 @@ export type Plan = {
     members: Member[];
     blocks: string[];
     notes: string[];
+    costs: string[];
     stopped_ms: number | null;
 };
 /** A client of a cluster. Use one for the whole program. */
@@ -47,6 +48,11 @@ export declare class Client {
      * @param {Options} options
      */
     constructor(addresses: string | string[], options?: Options);
+    /**
+     * Returns a client for the variables of `client.env`: `DUET_URLS`, `DUET_CACERT`, `DUET_CERT` and `DUET_KEY`. It needs Node.js.
+     * @param {Omit<Options, "fetch">} options
+     */
+    static fromEnv(options?: Omit<Options, "fetch">): Client;
     /**
      * Returns a namespace, without a request.
      * @param {string} name

@@ -164,7 +164,8 @@ pub async fn plan(client: &Client, name: &NamespaceName, to: Mode, without: &[No
             .push(format!("the namespace is pinned to its mode; to allow switches, run: duet ns unpin {name}"));
     }
     if to == Mode::Eventual {
-        plan.notes.extend(costs(client, name).await);
+        plan.costs = costs(client, name).await;
+        plan.notes.extend_from_slice(&plan.costs);
     }
     plan.notes.extend(advice(client, &info.namespace, &reports).await);
     Ok(plan)

@@ -39,6 +39,8 @@ pub struct Plan {
     pub blocks: Vec<String>,
     /// Consequences that an operator should know.
     pub notes: Vec<String>,
+    /// The notes that describe a loss. An operator must confirm them.
+    pub costs: Vec<String>,
     pub estimate: Option<Estimate>,
 }
 
@@ -109,6 +111,7 @@ impl Plan {
             members,
             blocks: Vec::new(),
             notes: Vec::new(),
+            costs: Vec::new(),
             estimate: None,
         };
         if namespace.mode == to && info.progress.is_none() {

@@ -110,9 +110,15 @@ impl EtcdApi {
     /// If the switch fails. etcd always refuses it.
     pub fn switch(&self, mode: &str) -> Result<()> {
         let Servers::Duet(cluster) = &self.servers else { bail!("etcd has no mode") };
-        let switched = cluster.duet(None, &["ns", "switch", NAMESPACE, "--to", mode])?.output()?;
+        let switched = cluster.duet(None, &["ns", "switch", NAMESPACE, "--to", mode, "--yes"])?.output()?;
         ensure!(switched.status.success(), "{switched:?}");
         Ok(())
+    }
+
+    /// Returns the cluster, unless the members are those of etcd.
+    #[must_use]
+    pub fn cluster(&self) -> Option<&Cluster> {
+        if let Servers::Duet(cluster) = &self.servers { Some(cluster) } else { None }
     }
 
     /// Kills a member, as a crash would. The first one has the number 0.

@@ -36,7 +36,7 @@ fn the_delete_of_a_prefix_holds_against_the_writes_of_a_cut_off_node() -> Result
     expect(&cluster, &[("put users ada/card 1 --only-nodes 3", ""), ("put users bob/card 2 --only-nodes 3", "")])?;
     let switch = "ns switch users --to strong --without 3 --yes --only-nodes 1,2";
     until("the others have switched", || Ok(run(&cluster, switch)?.0 == 0))?;
-    succeed(&cluster, "del users --prefix ada/ --only-nodes 1,2")?;
+    succeed(&cluster, "del users --prefix ada/ --yes --only-nodes 1,2")?;
 
     relays.heal();
     until("the late writes have arrived", || Ok(run(&cluster, "get users bob/card")?.1 == "2\n"))?;

@@ -231,7 +231,7 @@ fn no_acknowledged_write_is_lost_when_the_mode_changes() -> Result<()> {
             for mode in ["eventual", "strong"] {
                 let before = written();
                 until("a write succeeds", || Ok(written() > before + 20))?;
-                duet(&cluster, &["ns", "switch", "orders", "--to", mode])?;
+                duet(&cluster, &["ns", "switch", "orders", "--to", mode, "--yes"])?;
             }
             let before = written();
             until("a write succeeds after the switches", || Ok(written() > before + 20))
@@ -257,7 +257,7 @@ fn a_lease_continues_when_the_mode_changes() -> Result<()> {
     let lease = ask("lease/grant", &json!({ "TTL": 600 }))?["ID"].take();
     ask("kv/put", &json!({ "key": "YQ==", "value": "MQ==", "lease": lease }))?;
     for mode in ["eventual", "strong"] {
-        duet(&cluster, &["ns", "switch", "services", "--to", mode])?;
+        duet(&cluster, &["ns", "switch", "services", "--to", mode, "--yes"])?;
         let renewed = ask("lease/keepalive", &json!({ "ID": lease }))?;
         assert_eq!(renewed["result"]["TTL"], "600", "{mode}: {renewed}");
         assert_eq!(ask("kv/range", &json!({ "key": "YQ==" }))?["kvs"][0]["lease"], lease, "{mode}");
@@ -275,7 +275,7 @@ fn a_revision_from_before_a_switch_is_compacted() -> Result<()> {
     let put = |value: &str| curl(&[], &format!("{}/v3/kv/put", urls[0]), &json!({ "key": "YQ==", "value": value }));
     let known = number(&put("MQ==")?["header"]["revision"])?;
     for mode in ["eventual", "strong"] {
-        duet(&cluster, &["ns", "switch", "orders", "--to", mode])?;
+        duet(&cluster, &["ns", "switch", "orders", "--to", mode, "--yes"])?;
         let written = put("Mg==")?;
         ensure!(mode == "strong" || written["error"].is_null(), "{written}");
     }
@@ -384,7 +384,7 @@ fn terms_rise_with_each_leader_epoch_and_namespace() -> Result<()> {
     cluster.revive(2)?;
     check("an election")?;
     for mode in ["eventual", "strong"] {
-        duet(&cluster, &["ns", "switch", "orders", "--to", mode])?;
+        duet(&cluster, &["ns", "switch", "orders", "--to", mode, "--yes"])?;
         check(mode)?;
     }
     duet(&cluster, &["ns", "delete", "orders", "--yes"])?;
@@ -408,7 +408,7 @@ fn a_range_arrives_in_parts() -> Result<()> {
     let all = RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
     for mode in ["strong", "eventual"] {
         if mode == "eventual" {
-            duet(&cluster, &["ns", "switch", "orders", "--to", mode])?;
+            duet(&cluster, &["ns", "switch", "orders", "--to", mode, "--yes"])?;
         }
         grpc(&urls[0], async |mut client| {
             let whole = client.range(all.clone()).await?.into_inner();

@@ -42,6 +42,8 @@ fn each_command_of_the_last_release_works() -> Result<()> {
     resolve_a_conflict(&mut duet)?;
     coordinate(&mut duet)?;
     change_settings(&mut duet)?;
+    protect_defer_and_rewind(&mut duet)?;
+    invite(&mut duet)?;
     switch_modes(&mut duet)?;
     manage_permissions(&mut duet)?;
     monitor(&mut duet)?;
@@ -63,9 +65,11 @@ fn get_started(duet: &mut Released) -> Result<()> {
     ensure!(duet.read("pki/ada.pem")?.contains("BEGIN CERTIFICATE"));
 
     // The release writes the certificates and the configuration for a node of this build.
-    let playground = duet.start("playground --nodes 1 --base-port 0 --dir playground --json")?;
+    let playground = duet.start("playground --nodes 3 --base-port 0 --dir playground --json")?;
     playground.awaits("endpoints")?;
-    duet.answers("ns create first --context playground", json!({"nodes": [1]}))?;
+    duet.answers("ns create first --context playground", json!({"nodes": [1, 2, 3]}))?;
+    duet.run("playground cut 3 --dir playground")?;
+    duet.run("playground heal --dir playground")?;
     duet.interrupt(playground)?;
 
     duet.run("context add test")?;
@@ -179,7 +183,7 @@ fn coordinate(duet: &mut Released) -> Result<()> {
 
 fn change_settings(duet: &mut Released) -> Result<()> {
     // All settings are changed before the first one is read, so no setter may undo another one.
-    duet.run("ns set-history orders 1000")?;
+    duet.run("ns set-history orders 1000rev")?;
     duet.run("ns quota orders --disk 1GiB")?;
     duet.run("ns quota orders --bytes 1MiB --keys 500 --requests 9000 --watches 20")?;
     duet.run("ns record orders writes --when-full refuse")?;
@@ -196,7 +200,7 @@ fn change_settings(duet: &mut Released) -> Result<()> {
     duet.run("put orders price 5")?;
     let later = duet.json("get orders price --details")?["revision"].take();
     duet.prints(&format!("get orders price --at {earlier}"), "4\n")?;
-    duet.run(&format!("ns compact orders {later}"))?;
+    duet.run(&format!("ns compact orders {later} --yes"))?;
     duet.awaits_exit(&format!("get orders price --at {earlier}"), 1, json!({"error": {"code": "compacted"}}))?;
 
     // A new namespace begins with the default quota.
@@ -217,7 +221,7 @@ fn change_settings(duet: &mut Released) -> Result<()> {
     duet.answers("ns record team.a", json!({"recording": {"requests": "off"}}))?;
     duet.run("ns quota team.a --keys off --disk off")?;
     duet.awaits("ns quota team.a", json!({"quota": {"keys": null, "disk": null}}))?;
-    duet.run("ns set-history team.a off")?;
+    duet.run("ns set-history team.a off --yes")?;
     duet.answers("ns set-history team.a", json!({"history": null}))?;
 
     // While moves are held, the automatic namespace stays on its nodes.
@@ -238,6 +242,56 @@ fn check_settings(duet: &mut Released, namespace: &str) -> Result<()> {
     duet.answers(&format!("ns set-history {namespace}"), json!({"history": {"Revisions": 1000}}))?;
     duet.answers(&format!("ns place {namespace}"), json!({"namespaces": [{"leader_zone": "north"}]}))?;
     duet.answers(&format!("ns show {namespace}"), json!({"pinned": true, "copies": 2}))
+}
+
+fn protect_defer_and_rewind(duet: &mut Released) -> Result<()> {
+    duet.run("ns create stock --nodes 1,2,3 --history 10m")?;
+    duet.run("ns set-replicas stock 3")?;
+
+    duet.prints("ns set-deferred stock on", "on\n")?;
+    duet.prints("add stock tea 5 --defer", "5\n")?;
+    duet.answers("deferred stock", json!({"writes": []}))?;
+
+    duet.run("put stock price 4")?;
+    let earlier = duet.json("get stock price --details")?["revision"].take();
+    duet.run("put stock price 5")?;
+    duet.run(&format!("rewind stock --to {earlier} --yes"))?;
+    duet.prints("get stock price", "4\n")?;
+
+    duet.run("ns protect stock")?;
+    duet.fails("ns delete stock --yes", 1, "invalid_request")?;
+    duet.run("ns unprotect stock")?;
+    duet.run("ns delete stock --yes").map(drop)
+}
+
+/// Uses the invitations of a node that `duetd init` of this build has set up.
+fn invite(duet: &mut Released) -> Result<()> {
+    let port = Port::claim()?;
+    let duetd = |line: &str| {
+        let mut duetd = Command::new(binary("duetd")?);
+        duetd
+            .args(line.split(' '))
+            .current_dir(duet.cluster.path(""))
+            .env("XDG_CONFIG_HOME", duet.cluster.path("config"));
+        anyhow::Ok(duetd)
+    };
+    let init = duetd(&format!("init --dir signer --listen 127.0.0.1:{} --http off", port.number()))?.output()?;
+    ensure!(init.status.success(), "{init:?}");
+    let signer = Running::start("duetd", duetd("--config signer/duetd.toml")?)?;
+    duet.awaits("upgrade --raise --context duet", json!({"next": null}))?;
+
+    let invitation = duet.json("client invite till --context duet")?;
+    duet.run(&format!("join {} --dir till", invitation["token"].as_str().context("a token")?))?;
+    duet.prints("client list --context duet", "till")?;
+    duet.run("client revoke till --context duet")?;
+
+    let invitation = duet.json("node invite --context duet")?;
+    let id = invitation["id"].as_str().context("an id")?;
+    duet.prints("invitation list --context duet", id)?;
+    duet.run(&format!("invitation revoke {id} --context duet"))?;
+
+    drop(signer);
+    duet.run("context delete duet").map(drop)
 }
 
 fn switch_modes(duet: &mut Released) -> Result<()> {
@@ -467,10 +521,9 @@ impl Released {
 
     fn start_with_input(&self, line: &str, input: Stdio) -> Result<Running> {
         println!("duet {line}");
-        let output = NamedTempFile::new()?;
-        let errors = NamedTempFile::new()?;
-        let child = self.command(line)?.stdin(input).stdout(output.reopen()?).stderr(errors.reopen()?).spawn()?;
-        Ok(Running { line: line.to_owned(), child, output, errors })
+        let mut command = self.command(line)?;
+        command.stdin(input);
+        Running::start(line, command)
     }
 
     /// Presses Ctrl-C. The command must end with exit code 0.
@@ -550,6 +603,13 @@ struct Running {
 }
 
 impl Running {
+    fn start(line: &str, mut command: Command) -> Result<Running> {
+        let output = NamedTempFile::new()?;
+        let errors = NamedTempFile::new()?;
+        let child = command.stdout(output.reopen()?).stderr(errors.reopen()?).spawn()?;
+        Ok(Running { line: line.to_owned(), child, output, errors })
+    }
+
     /// Waits until the output contains a text, and returns the output.
     fn awaits(&self, part: &str) -> Result<String> {
         let waited = until_some(&format!("duet {} prints {part:?}", self.line), || {

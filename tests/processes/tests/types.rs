@@ -38,7 +38,7 @@ fn the_commands_work_in_both_modes_and_after_a_switch() -> Result<()> {
                 ("put shop plain text", ""),
             ],
         )?;
-        succeed(&cluster, &format!("ns switch shop --to {other}"))?;
+        succeed(&cluster, &format!("ns switch shop --to {other} --yes"))?;
         expect(
             &cluster,
             &[
@@ -77,7 +77,7 @@ fn the_commands_work_in_both_modes_and_after_a_switch() -> Result<()> {
         expect(&cluster, &[("expire shop cart 200ms", ""), ("del shop tags", "")])?;
         until("the cart has ended", || Ok(run(&cluster, "get shop cart")?.0 == 4))?;
         expect(&cluster, &[("put shop tags x", ""), ("map add shop cart apples 1", "1\n")])?;
-        succeed(&cluster, "del shop --from a")?;
+        succeed(&cluster, "del shop --from a --yes")?;
         expect(&cluster, &[("scan shop", ""), ("ns delete shop --yes", "")])?;
     }
     Ok(())
@@ -138,7 +138,7 @@ fn a_watch_shows_elements_and_a_transaction_checks_them() -> Result<()> {
     ensure!(run(&cluster, &txn)?.0 == 4);
     ensure!(next(2)? == ["element\tbuyers\tset\tada", "element\tstock\tmap\ttea\t1"]);
     expect(&cluster, &[("map get shop stock tea --at 2", "3\n")])?;
-    succeed(&cluster, "ns switch shop --to eventual")?;
+    succeed(&cluster, "ns switch shop --to eventual --yes")?;
     succeed(&cluster, "set remove shop buyers ada")?;
     ensure!(next(1)? == ["removed\tbuyers\tset\tada"]);
     succeed(&cluster, "add shop n --ttl 2s")?;

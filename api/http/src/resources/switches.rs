@@ -67,6 +67,8 @@ pub(crate) struct Plan {
     blocks: Vec<String>,
     /// The consequences of the switch.
     notes: Vec<String>,
+    /// The notes that describe a loss, such as that of a history.
+    costs: Vec<String>,
     /// The expected time for which writes wait.
     stopped_ms: Option<u64>,
 }
@@ -114,6 +116,7 @@ pub(crate) async fn plan(call: &Call) -> Answer {
         members: plan.members.into_iter().map(member).collect(),
         blocks: plan.blocks,
         notes: plan.notes,
+        costs: plan.costs,
         stopped_ms: plan.estimate.map(|estimate| estimate.stopped_ms),
     })
 }

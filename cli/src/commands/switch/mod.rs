@@ -8,15 +8,12 @@
 pub(crate) mod verdict;
 mod watch;
 
-use std::{
-    io::{self, IsTerminal},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use duet_cli_common::{
     failure::{Exit, Failure},
     output::{Printer, count, say},
-    prompt::{agree, confirm},
+    prompt::{accept, confirm},
 };
 use duet_client::{Client, ClientError, SwitchInfo};
 use duet_proto::{Class, Error, Mode, NamespaceName, NodeId, Phase};
@@ -61,7 +58,8 @@ pub(crate) async fn run(client: &Client, args: &Switch, printer: Printer) -> Res
         && before.progress.is_none()
         && !admin.safeguards(name.as_str()).await.is_ok_and(|it| it.pinned)
     {
-        warn(client, args).await?;
+        let costs = duet_report::costs::costs(client, name).await;
+        accept(&costs, args.yes, &format!("Switch {name} to eventual?"))?;
     }
     let unknown = match admin.switch_mode(name.as_str(), to, without).await {
         Ok(_) => false,
@@ -100,16 +98,6 @@ pub(crate) async fn run(client: &Client, args: &Switch, printer: Printer) -> Res
         return Ok(Exit::Done);
     }
     watched(client, &before, args, to, printer).await
-}
-
-/// Says what a switch to eventual costs. On a terminal, asks whether to go on; a script continues.
-async fn warn(client: &Client, args: &Switch) -> Result<(), Failure> {
-    let costs = duet_report::costs::costs(client, &args.name).await;
-    costs.iter().for_each(|cost| say(format!("warning: {cost}")));
-    if costs.is_empty() || args.yes || !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
-        return Ok(());
-    }
-    agree(&format!("Switch {} to eventual?", args.name))
 }
 
 /// Reads the state of the switch. Waits for a while if the catalog cannot be reached.

@@ -124,7 +124,7 @@ async fn the_shop_keeps_exact_books_on_both_sides_of_a_partition_and_through_swi
         ("stock --to strong", "orders 20"),
         ("carts --to eventual", "orders 20"),
     ] {
-        served.duet(&format!("ns switch {switch}"))?;
+        served.duet(&format!("ns switch {switch} --yes"))?;
         shop.ask(wait)?;
     }
     assert_eq!(shop.ask("audit")?, "ok");

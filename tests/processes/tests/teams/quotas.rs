@@ -23,7 +23,7 @@ fn bytes_and_keys_are_limited_and_counted_in_both_modes() -> Result<()> {
     site.succeed("ops", "ns quota team-a.shop --bytes 20 --keys 3")?;
     site.settle()?;
     for mode in ["strong", "eventual"] {
-        site.succeed("ops", &format!("ns switch team-a.shop --to {mode}"))?;
+        site.succeed("ops", &format!("ns switch team-a.shop --to {mode} --yes"))?;
         site.all("app-a", &["put team-a.shop a 123456789", "put team-a.shop b 1", "put team-a.shop c 1"])?;
         counted(&site, 3, 14)?;
         site.refuse("app-a", "put team-a.shop d 1", 1, "would exceed its quota of keys, 3: write fewer")?;
@@ -43,7 +43,7 @@ fn bytes_and_keys_are_limited_and_counted_in_both_modes() -> Result<()> {
         site.all("app-a", &["put team-a.shop brief 1 --ttl 1s"])?;
         counted(&site, 2, 4)?;
         if mode == "strong" {
-            site.succeed("ops", "ns compact team-a.shop 5")?;
+            site.succeed("ops", "ns compact team-a.shop 5 --yes")?;
         }
         site.cluster.kill(1)?;
         site.cluster.revive(1)?;
@@ -132,7 +132,7 @@ fn new_namespaces_get_default_quotas_and_a_restore_brings_all_quotas_back() -> R
     let ratio = r#"duet_quota_used_ratio{namespace="team-a.shop",quota="disk"}"#;
     until("the metrics show it", || Ok((1..=3).all(|node| site.cluster.metric(node, ratio) >= Some(1.0))))?;
     let present = site.revision(1)?;
-    site.succeed("ops", "ns compact team-a.shop 1000000")?;
+    site.succeed("ops", "ns compact team-a.shop 1000000 --yes")?;
     ensure!(
         site.succeed("ops", "audit -o json")?.contains(&format!("up to revision {present}\"")),
         "later history must stay"

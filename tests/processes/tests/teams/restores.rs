@@ -15,7 +15,11 @@ fn a_restored_namespace_is_closed_pinned_and_whole_before_it_serves() -> Result<
     let backup = old.cluster.path("backup");
     old.all(
         "ops",
-        &["put team-a.shop salary 100", "ns switch team-a.shop --to eventual", "ns switch team-a.shop --to strong"],
+        &[
+            "put team-a.shop salary 100",
+            "ns switch team-a.shop --to eventual --yes",
+            "ns switch team-a.shop --to strong",
+        ],
     )?;
     old.all("ops", &["put team-b.shop k v", "ns pin team-a.shop", "grant team-a.shop --to app-a --read"])?;
     let lease = old.call(1, "lease/grant", &json!({ "TTL": 600 }))?["ID"].take();
@@ -44,7 +48,7 @@ fn a_restored_namespace_is_closed_pinned_and_whole_before_it_serves() -> Result<
     ensure!(new.succeed("app-a", "get team-a.shop salary")? == "100\n");
     new.refuse("app-b", "get team-a.shop salary", 1, "permission denied")?;
     ensure!(new.call(1, "kv/range", &json!({ "key": base64("salary") }))?["kvs"].is_null());
-    new.refuse("ops", "ns switch team-a.shop --to eventual", 1, "pinned")?;
+    new.refuse("ops", "ns switch team-a.shop --to eventual --yes", 1, "pinned")?;
     new.succeed("ops", "grant team-a.shop --open")?;
     new.settle()?;
     ensure!(new.revision(1)? > seen, "the revision has fallen");
@@ -219,7 +223,7 @@ fn a_snapshot_gives_leases_to_values_with_lifetimes() -> Result<()> {
     fs::write(&records, String::from_iter((0..5).map(record)))?;
     site.succeed("ops", &format!("import team-a.shop {}", records.display()))?;
     for mode in ["strong", "eventual"] {
-        site.succeed("ops", &format!("ns switch team-a.shop --to {mode}"))?;
+        site.succeed("ops", &format!("ns switch team-a.shop --to {mode} --yes"))?;
         site.settle()?;
         save_snapshot(&site.url(3, 0), "ada", &file)?;
         ensure!(site.json("ops", &format!("import team-b.shop {}", file.display()))?["records"] == 6);

@@ -56,7 +56,7 @@ fn teams_use_their_own_namespaces_through_duets_protocol() -> Result<()> {
         "ns show team-b.shop",
         "ns quota team-b.shop",
         "get team-c.unknown k",
-        "ns switch team-a.shop --to eventual",
+        "ns switch team-a.shop --to eventual --yes",
         "grant team-a.shop --to app-b --read",
     ] {
         site.refuse("app-a", command, 1, "permission denied: user \"app-a\"")?;
@@ -93,7 +93,10 @@ fn teams_use_their_own_namespaces_through_duets_protocol() -> Result<()> {
         "app-b",
         &["put team-b.shop /a/1 x", "put team-b.shop /aa y", "grant team-b.shop --to app-a --read --prefix /a/"],
     )?;
-    site.all("app-b", &["grant team-b.shop --to app-a --read --only /a", "ns switch team-b.shop --to eventual"])?;
+    site.all(
+        "app-b",
+        &["grant team-b.shop --to app-a --read --only /a", "ns switch team-b.shop --to eventual --yes"],
+    )?;
     ensure!(site.succeed("app-a", "scan team-b.shop --prefix /a/")?.contains("/a/1"));
     site.refuse("app-a", "get team-b.shop /aa", 1, "the permission to read the key \"/aa\"")?;
     site.refuse(
@@ -178,7 +181,7 @@ fn teams_use_their_own_namespaces_through_etcds_api() -> Result<()> {
     Runtime::new()?.block_on(async {
         // Node 3 asks the members, and must still check the rights.
         for (mode, node) in [("strong", 1), ("strong", 3), ("eventual", 3), ("eventual", 2)] {
-            site.succeed("ops", &format!("ns switch team-a.shop --to {mode}"))?;
+            site.succeed("ops", &format!("ns switch team-a.shop --to {mode} --yes"))?;
             let mut root = log_in(&site.url(node, 0), "root").await?;
             let mut dev = log_in(&site.url(node, 0), "dev").await?;
             ensure!(log_in(&site.url(node, 1), "root").await.is_err(), "root belongs to one namespace");

@@ -11,7 +11,7 @@ fn revisions_of_a_name_never_fall() -> Result<()> {
     let site = Site::with_namespaces()?;
     let mut seen = site.revision(1)?;
     let [eventual, strong] =
-        ["ns switch team-a.shop --to eventual", "ns switch team-a.shop --to strong"].map(|it| vec![it]);
+        ["ns switch team-a.shop --to eventual --yes", "ns switch team-a.shop --to strong"].map(|it| vec![it]);
     let again = |create| vec!["ns delete team-a.shop --yes", create];
     let created =
         [again("ns create team-a.shop --mode eventual --members 1,2"), again("ns create team-a.shop --history 10m")];
@@ -30,7 +30,7 @@ fn revisions_of_a_name_never_fall() -> Result<()> {
 #[ignore = "make test-all: needs other programs"]
 fn a_delete_through_another_member_holds_in_eventual_mode() -> Result<()> {
     let site = Site::with_namespaces()?;
-    site.succeed("ops", "ns switch team-a.shop --to eventual")?;
+    site.succeed("ops", "ns switch team-a.shop --to eventual --yes")?;
     site.settle()?;
     // One connection to each node, so that a delete can overtake its put.
     tokio::runtime::Runtime::new()?.block_on(async {
@@ -79,7 +79,7 @@ fn a_switch_names_its_costs_and_needs_a_quorum_and_no_pin() -> Result<()> {
     site.call(3, "lease/grant", &json!({ "TTL": 600 }))?;
     site.call(3, "kv/txn", &json!({ "compare": [{ "key": base64("k"), "target": "VERSION", "version": 0 }] }))?;
     let costs = ["history of up to 10 min 0 s is lost", "hold 1 lease", "a client at 127.0.0.1"];
-    let (switch, plan) = ("ns switch team-a.shop --to eventual", "ns switch team-a.shop --to eventual --plan");
+    let (switch, plan) = ("ns switch team-a.shop --to eventual --yes", "ns switch team-a.shop --to eventual --plan");
     let planned = site.succeed("ops", plan)?;
     ensure!(costs.iter().all(|cost| planned.contains(cost)), "{planned}");
 
@@ -93,7 +93,7 @@ fn a_switch_names_its_costs_and_needs_a_quorum_and_no_pin() -> Result<()> {
     ensure!(costs.iter().all(|cost| warned.contains(cost)), "{warned}");
 
     site.cluster.kill(2)?;
-    let (code, said) = site.run("ops", "ns switch team-b.shop --to eventual")?;
+    let (code, said) = site.run("ops", "ns switch team-b.shop --to eventual --yes")?;
     ensure!(code != 0 && said.contains("quorum"), "{code}: {said}");
     site.cluster.revive(2)?;
     site.succeed("ops", "put team-b.shop k v")?;
@@ -145,7 +145,7 @@ fn the_revision_of_a_key_and_a_foreign_lease_continue_through_switches() -> Resu
     site.all("ops", &["put team-a.shop k v", "map set team-a.shop map f v"])?;
     let mut seen = 0;
     for mode in ["eventual", "strong", "eventual"] {
-        site.succeed("ops", &format!("ns switch team-a.shop --to {mode}"))?;
+        site.succeed("ops", &format!("ns switch team-a.shop --to {mode} --yes"))?;
         site.settle()?;
         let answer = site.call(1, "kv/range", &key)?;
         let revision: u64 = answer["kvs"][0]["mod_revision"].as_str().unwrap_or_default().parse()?;
