@@ -42,6 +42,9 @@ pub(crate) struct Row {
     /// The end of the value, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) expires_ms: Option<u64>,
+    /// In a watch, true if a plain key was deleted because its TTL or its lease has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) expired: Option<bool>,
 }
 
 impl Row {

@@ -17,6 +17,7 @@
  * @property {number} [writes]
  * @property {number} [written_ms]
  * @property {number} [expires_ms]
+ * @property {boolean} [expired]
  */
 
 /** A plain key, a counter, a member of a set, a field of a map, or a folder of a list. */
@@ -42,6 +43,8 @@ export class Entry {
     /** The time of the write and the end of the value, in milliseconds since 1970. */
     this.writtenMs = row.written_ms;
     this.expiresMs = row.expires_ms;
+    /** In a watch, whether a plain key was deleted because its TTL or its lease has ended. */
+    this.expired = row.expired ?? false;
   }
 
   /** The value as UTF-8. */

@@ -16,6 +16,7 @@ export type Row = {
     writes?: number;
     written_ms?: number;
     expires_ms?: number;
+    expired?: boolean;
 };
 /** @typedef {string | Uint8Array} Data A key or a value. A string stands for its UTF-8. */
 /** @typedef {string | { base64: string }} Text */
@@ -34,6 +35,7 @@ export type Row = {
  * @property {number} [writes]
  * @property {number} [written_ms]
  * @property {number} [expires_ms]
+ * @property {boolean} [expired]
  */
 /** A plain key, a counter, a member of a set, a field of a map, or a folder of a list. */
 export declare class Entry {
@@ -55,6 +57,8 @@ export declare class Entry {
     /** The time of the write and the end of the value, in milliseconds since 1970. */
     writtenMs: number | undefined;
     expiresMs: number | undefined;
+    /** In a watch, whether a plain key was deleted because its TTL or its lease has ended. */
+    expired: boolean;
     /** @param {Row} row */
     constructor(row: Row);
     /** The value as UTF-8. */

@@ -69,6 +69,14 @@ pub enum Fault {
         /// A known key with a similar name.
         meant: Option<String>,
     },
+    /// The environment has a variable that begins with `DUETD_` and belongs to no key.
+    #[error("unknown variable {name}{}", question(.meant.as_deref()))]
+    UnknownVariable {
+        /// Its name.
+        name: String,
+        /// A known variable with a similar name.
+        meant: Option<String>,
+    },
     /// A value is wrong, or contradicts another one.
     #[error("{origin}: `{key}`: {why}")]
     Value {
@@ -101,7 +109,7 @@ impl Fault {
             Fault::Syntax { at, .. }
             | Fault::UnknownKey { at, .. }
             | Fault::Value { origin: Origin::File(at), .. } => Some((at.line, at.column)),
-            Fault::Read { .. } | Fault::Value { .. } | Fault::Missing { .. } => None,
+            Fault::Read { .. } | Fault::UnknownVariable { .. } | Fault::Value { .. } | Fault::Missing { .. } => None,
         }
     }
 

@@ -22,6 +22,9 @@ use super::{
 /// error.
 const ALIKE: f64 = 0.8;
 
+/// The variables of `duetd` that set no key.
+const OTHER_VARIABLES: [&str; 3] = ["DUETD_CONFIG", "DUETD_DIR", "DUETD_FAILPOINT"];
+
 /// The values that were set, by the path of their key, and the faults of others.
 #[derive(Default)]
 pub(super) struct Layers {
@@ -46,6 +49,9 @@ impl Layers {
         }
         if let Some(matches) = matches {
             layers.read_matches(matches);
+            for (name, value) in std::env::vars_os() {
+                layers.faults.extend(unknown_variable(name.to_string_lossy().into_owned(), &value.to_string_lossy()));
+            }
         }
         layers
     }
@@ -139,6 +145,24 @@ fn meant(unknown: &str) -> Option<String> {
     let alike = known()
         .map(|path| (strsim::jaro_winkler(path, unknown).max(strsim::jaro_winkler(&last(path), unknown)), path));
     alike.filter(|(near, _)| *near >= ALIKE).max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, path)| path.into())
+}
+
+/// Returns a fault if a variable is meant for `duetd` and would have no effect.
+fn unknown_variable(name: String, value: &str) -> Option<Fault> {
+    let known = || KEYS.iter().map(Key::variable).chain(OTHER_VARIABLES.map(String::from));
+    // Kubernetes describes a service such as `duetd` or `duetd-api` in variables of these forms.
+    let is_service_link = value.starts_with("tcp://")
+        || value.starts_with("udp://")
+        || name.contains("_PORT_")
+        || name.contains("_SERVICE_");
+    if !name.starts_with("DUETD_") || is_service_link || known().any(|known| known == name) {
+        return None;
+    }
+
+    let key_of = |variable: &str| variable.trim_start_matches("DUETD_").to_owned();
+    let alike = known().map(|known| (strsim::jaro_winkler(&key_of(&known), &key_of(&name)), known));
+    let meant = alike.filter(|(near, _)| *near >= ALIKE).max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, known)| known);
+    Some(Fault::UnknownVariable { name, meant })
 }
 
 /// Adds a flag and a variable for each key.

@@ -107,6 +107,7 @@ fn describe(event: Event) -> (&'static str, Option<Row>) {
             change.revision,
             Row {
                 previous: change.previous.map(Text),
+                expired: change.expired.then_some(true),
                 expires_ms: expires_ms(change.attributes),
                 ..Row::plain(change.key, change.value, change.stamp)
             },

@@ -28,6 +28,8 @@ class Entry:
     revision: int | None = None
     expires: float | None = None
     """The end of the value, in seconds since 1970."""
+    expired: bool = False
+    """In a watch, whether a plain key was deleted because its TTL or its lease has ended."""
 
     @property
     def text(self) -> str:
@@ -143,6 +145,7 @@ def from_row(row: dict[str, Any]) -> Entry:
         previous=from_text(row["previous"]) if "previous" in row else None,
         revision=int(row["revision"]) if "revision" in row else None,
         expires=row["expires_ms"] / 1000 if "expires_ms" in row else None,
+        expired=row.get("expired", False),
     )
 
 

@@ -84,7 +84,7 @@ fn a_write_with_a_key_runs_once_through_all_nodes_and_both_switches() -> Result<
     let served = served("strong")?;
     let add = |node, key: &str| served.send(node, "POST ns/n/counters/c 5", &[&format!("-HIdempotency-Key: {key}")]);
     for mode in ["strong", "eventual", "strong"] {
-        served.duet(&format!("ns switch n --to {mode}"))?;
+        served.duet(&format!("ns switch n --to {mode} --yes"))?;
         (1..=3).for_each(|node| assert_eq!(add(node, "first").body, "5"));
         served.send(1, &format!("PUT ns/n/keys/k {mode}"), &["-HIdempotency-Key: put"]).has("204");
         if mode == "eventual" {
@@ -163,6 +163,14 @@ fn a_watch_continues_on_another_node_and_ends_with_its_right() -> Result<()> {
     served.send(1, "PUT ns/n/keys/k 2", &[]).has("204");
     let mut events = watch(0, &id)?;
     assert!(events.after(r#"data: {"key":"k","#)?.starts_with(r#""value":"2","previous":"1""#));
+
+    // An expiry differs from a delete.
+    served.duet("del n k")?;
+    assert!(!events.after(r#"data: {"key":"k","#)?.contains("expired"));
+    served.duet("put n short 1 --ttl 1s")?;
+    events.after("event: delete")?;
+    assert!(events.after(r#"data: {"key":"short","#)?.contains(r#""expired":true"#));
+
     served.duet("revoke n --from app")?;
     events.after("event: problem")?;
     assert!(events.after("data: ")?.contains("permission_denied"));
