@@ -21,6 +21,12 @@ pub(super) struct Version {
     pub(super) is_leased: bool,
 }
 
+impl Version {
+    pub(super) fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_ms.is_some_and(|at_ms| at_ms <= now_ms)
+    }
+}
+
 /// The replacement of one version by another. `None` stands for an absent value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Change {
@@ -43,7 +49,7 @@ impl Change {
 
     /// Returns whether the value that would come back has expired.
     pub(super) fn has_expired(&self, now_ms: u64) -> bool {
-        self.to.as_ref().and_then(|to| to.expires_ms).is_some_and(|at_ms| at_ms <= now_ms)
+        self.to.as_ref().is_some_and(|to| to.has_expired(now_ms))
     }
 
     /// Returns the change that undoes this one.

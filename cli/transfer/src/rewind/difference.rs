@@ -16,6 +16,11 @@ pub(super) struct Difference {
     /// The keys with typed values in `from`, and the last one that was read.
     typed: Items,
     last_typed: Option<Bytes>,
+    /// Further readers of `to`, which look up the keys of removals. Each moves only forwards, and the keys begin again with
+    /// the elements.
+    typed_beside_plain: Versions,
+    typed_beside_elements: Versions,
+    plain_beside_elements: Versions,
 }
 
 impl Difference {
@@ -23,6 +28,9 @@ impl Difference {
         Difference {
             typed: from.items(range.clone()).first_of_each(),
             last_typed: Some(Bytes::new()),
+            typed_beside_plain: Versions::first_elements(to.clone(), range),
+            typed_beside_elements: Versions::first_elements(to.clone(), range),
+            plain_beside_elements: Versions::new(to.clone(), range),
             from: Versions::new(from, range),
             to: Versions::new(to, range),
         }
@@ -37,6 +45,21 @@ impl Difference {
                 return Ok(Some(change));
             }
         }
+    }
+
+    /// Returns the earlier values of the key from which the last change removes something: its plain value, and one element
+    /// of its typed value. All elements of a key share one expiry.
+    pub(super) async fn earlier_values(&mut self, change: &Change) -> Result<Vec<Version>, Failure> {
+        let key = change.name.key();
+        let found = match change.name {
+            _ if change.to.is_some() => [None, None],
+            Name::Key(_) => [self.typed_beside_plain.typed_value(key).await?, None],
+            Name::Element(_) => [
+                self.typed_beside_elements.typed_value(key).await?,
+                self.plain_beside_elements.plain_value(key).await?,
+            ],
+        };
+        Ok(found.into_iter().flatten().collect())
     }
 
     /// Returns whether the last change deletes a key that also has a typed value. A partition can leave a key with both.
@@ -66,6 +89,29 @@ impl Versions {
             page: VecDeque::new(),
             namespace,
         }
+    }
+
+    /// Returns a reader of the first element of each typed value.
+    fn first_elements(namespace: Namespace, range: &KeyRange) -> Versions {
+        let items = namespace.items(range.clone()).first_of_each();
+        Versions { items, rest: None, page: VecDeque::new(), namespace }
+    }
+
+    /// Moves forwards to a key, and returns its plain value.
+    async fn plain_value(&mut self, key: &Bytes) -> Result<Option<Version>, Failure> {
+        let wanted = Name::Key(key.clone());
+        while self.peek().await?.is_some_and(|name| *name < wanted) {
+            self.page.pop_front();
+        }
+        Ok(self.page.front().filter(|(name, _)| *name == wanted).map(|(_, version)| version.clone()))
+    }
+
+    /// Moves forwards to a key, and returns its first element.
+    async fn typed_value(&mut self, key: &Bytes) -> Result<Option<Version>, Failure> {
+        while self.peek().await?.is_some_and(|name| name.key() < key) {
+            self.page.pop_front();
+        }
+        Ok(self.page.front().filter(|(name, _)| name.key() == key).map(|(_, version)| version.clone()))
     }
 
     async fn peek(&mut self) -> Result<Option<&Name>, Failure> {

@@ -46,6 +46,8 @@ use crate::{args::Rewind, import::bar};
 /// The same command continues an interrupted rewind for this long. Later, `--to 10m` probably means another mistake.
 const CONTINUES_MS: u64 = 3_600_000;
 
+const EXPIRED: &str = "its earlier value has expired";
+
 /// Runs `duet rewind`.
 pub async fn run(client: &Client, args: &Rewind, printer: Printer) -> Result<Exit, Failure> {
     let namespace = open(client, &args.namespace, false)?;
@@ -133,15 +135,17 @@ impl Run<'_> {
         let range = KeyRange::prefix(self.prefix.clone());
         let mut difference = Difference::new(self.namespace.at(from), self.namespace.at(to), &range);
         while let Some(change) = difference.next().await? {
-            let has_expired = change.has_expired(now_ms);
+            // Expiries and leases belong to the key. If its earlier value cannot come back, no part of the present one may go.
+            let earlier = difference.earlier_values(&change).await?;
+            let has_expired = change.has_expired(now_ms) || earlier.iter().any(|version| version.has_expired(now_ms));
             if change.versions().all(|version| version.is_leased) {
                 self.summary.counts.leased += 1;
             } else if has_expired && change.from.is_none() {
                 self.summary.counts.expired += 1;
-            } else if change.versions().any(|version| version.is_leased) {
+            } else if change.versions().chain(&earlier).any(|version| version.is_leased) {
                 self.summary.leave(&change, "it has a lease now, or had one then");
             } else if has_expired {
-                self.summary.leave(&change, "its earlier value has expired");
+                self.summary.leave(&change, EXPIRED);
             } else if difference.deletes_more(&change).await? {
                 self.summary.leave(&change, "a delete would also remove its typed value");
             } else if let Some((draft, path)) = &mut draft {
@@ -184,7 +188,12 @@ impl Run<'_> {
                 return Ok(());
             }
             let now_ms = now_ms(&self.namespace).await?;
-            self.summary.counts.expired += changes.extract_if(.., |change| change.has_expired(now_ms)).count() as u64;
+            for change in changes.extract_if(.., |change| change.has_expired(now_ms)) {
+                match change.from {
+                    Some(_) => bar.suspend(|| self.summary.leave(&change, EXPIRED)),
+                    None => self.summary.counts.expired += 1,
+                }
+            }
 
             let reasons = writer.write(&changes, now_ms).await?;
             for (change, reason) in changes.iter().zip(reasons) {

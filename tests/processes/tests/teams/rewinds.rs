@@ -3,6 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt};
 
 use anyhow::{Context, Result, ensure};
+use duet_processes::until;
 use serde_json::json;
 
 use super::Site;
@@ -57,5 +58,30 @@ fn a_rewind_obeys_permissions_and_quotas_and_can_be_undone() -> Result<()> {
     site.succeed("app-a", undo)?;
     site.all("ops", &["get shop a/later", "del shop a/later"])?;
     ensure!(site.succeed("ops", "export shop -")? == bad);
+    Ok(())
+}
+
+#[test]
+fn a_key_whose_earlier_value_has_expired_stays_whole() -> Result<()> {
+    let site = Site::start()?;
+    site.succeed("ops", "ns create shop --history 1h")?;
+    site.settle()?;
+    let earlier =
+        ["map set shop anew tea 1", "map set shop prolonged tea 1", "put shop now-map 1", "add shop now-plain 1"];
+    site.all("ops", &earlier)?;
+    for key in ["anew", "now-map", "now-plain", "prolonged"] {
+        site.succeed("ops", &format!("expire shop {key} 10s"))?;
+    }
+    let target = site.json("ops", "rewind shop --to 1ms --plan")?["from_revision"].take();
+
+    // One key lives on with a further field. The others expire, and get new values.
+    site.all("ops", &["expire shop prolonged 1h", "map set shop prolonged milk 1"])?;
+    until("the keys expire", || Ok(site.succeed("ops", "scan shop --count")? == "1\n"))?;
+    site.all("ops", &["map set shop anew coffee 1", "map set shop now-map tea 1", "put shop now-plain new"])?;
+    let present = site.succeed("ops", "export shop -")?;
+
+    let rewind = format!("rewind shop --to {target} --state {}", site.cluster.path("state").display());
+    ensure!(site.run("ops", &rewind)?.0 == 4);
+    ensure!(site.succeed("ops", "export shop -")? == present);
     Ok(())
 }
