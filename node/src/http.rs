@@ -8,17 +8,19 @@
 //! - `/readyz/connected` also needs the catalog's leader if the node has an eventual namespace.
 //! - `/metrics` returns the metrics in the OpenMetrics text format.
 //!
-//! The server has no encryption, so the configuration allows loopback addresses only.
+//! The server has no encryption, so the configuration allows loopback addresses only. The metrics name all namespaces, so
+//! web pages cannot read them, and `local_clients` can keep other users out.
 
-use std::future::Future;
+use std::{future::Future, net::SocketAddr};
 
 use axum::{
     Router,
-    extract::State,
+    extract::{ConnectInfo, Request, State},
     http::{StatusCode, header},
     response::{IntoResponse, Response},
     routing::get,
 };
+use duet_front::LocalClients;
 use tokio::net::TcpListener;
 
 use crate::Node;
@@ -30,7 +32,8 @@ pub(crate) async fn serve(listener: TcpListener, node: Node, stop: impl Future<O
         .route("/readyz", get(async |State(node): State<Node>| probe(node.ready())))
         .route("/readyz/connected", get(async |State(node): State<Node>| probe(node.connected())))
         .route("/metrics", get(metrics))
-        .with_state(node);
+        .with_state(node)
+        .into_make_service_with_connect_info::<SocketAddr>();
     if let Err(error) = axum::serve(listener, routes).with_graceful_shutdown(stop).await {
         tracing::error!(%error, "the HTTP server has stopped; /healthz, /readyz and /metrics are not available");
     }
@@ -43,7 +46,22 @@ fn probe(state: Result<(), String>) -> Response {
     }
 }
 
-async fn metrics(State(node): State<Node>) -> Response {
+async fn metrics(
+    State(node): State<Node>,
+    ConnectInfo(client): ConnectInfo<SocketAddr>,
+    request: Request,
+) -> Response {
+    let refuse = |why| (StatusCode::FORBIDDEN, format!("{why}\n")).into_response();
+    if let Err(why) = duet_origin::check(&request, false, false) {
+        return refuse(why);
+    }
+    let config = node.config();
+    if let Some(own) = config.http
+        && !config.local_clients.admits(client, own).await
+    {
+        return refuse(LocalClients::REFUSAL);
+    }
+
     match node.metrics().await {
         Ok(text) => {
             let kind = [(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")];

@@ -51,7 +51,7 @@ const FILES: &[(&str, &str)] = files! {
     "duet/" from "../../../client/javascript/src/": "index.js" "client.js" "namespace.js" "batch.js" "lease.js" "watch.js"
         "transport.js" "session.js" "encoding.js" "error.js" "addresses.js" "arguments.js" "call.js" "changes.js"
         "clock.js" "credentials.js" "http.js" "lock.js" "mirror.js" "options.js" "requests.js" "slots.js" "steps.js"
-        "unsettled.js" "waiting.js" "outbox.js";
+        "unsettled.js" "waiting.js" "outbox.js" "environment.js";
 };
 
 /// Knows the users of one connection.
@@ -71,10 +71,10 @@ pub async fn serve(
     stop: impl Future<Output = ()>,
 ) {
     let api = Service::new(authenticator.clone(), has_tls);
-    duet_http::serve(stream, |request| answer(&api, &*authenticator, request), stop).await;
+    duet_http::serve(stream, |request| answer(&api, &*authenticator, has_tls, request), stop).await;
 }
 
-async fn answer(api: &Service, authenticator: &dyn Authenticator, request: Request) -> Response {
+async fn answer(api: &Service, authenticator: &dyn Authenticator, has_tls: bool, request: Request) -> Response {
     if request.uri().path().starts_with("/v1/") {
         return api.answer(request).await;
     }
@@ -82,6 +82,11 @@ async fn answer(api: &Service, authenticator: &dyn Authenticator, request: Reque
     let file = FILES.iter().find(|(name, _)| *name == if path.is_empty() { "index.html" } else { &path });
     match (request.method().clone(), file, path.strip_prefix("api/")) {
         (Method::GET | Method::HEAD, Some((name, text)), _) => respond(StatusCode::OK, name, *text),
+        // Each call without TLS needs a token or a password.
+        (Method::POST, ..) if let Err(why) = duet_origin::check(&request, has_tls, true) => {
+            let refusal = json!({ "error": { "code": "other_origin", "message": why } });
+            respond(StatusCode::FORBIDDEN, ".json", refusal.to_string())
+        }
         (Method::POST, _, Some(name)) => match call(authenticator, name, request).await {
             Ok(document) => respond(StatusCode::OK, ".json", document.to_string()),
             Err(Failure { status, code, message }) => {

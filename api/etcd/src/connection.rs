@@ -34,6 +34,7 @@ use tonic::{Code, Status};
 use tower::ServiceExt;
 
 use crate::{
+    json,
     metrics::{Call, Counts, Method},
     service::{Api, unknown},
     stream_budget::{ConnectionBudget, StreamBudget},
@@ -94,6 +95,20 @@ impl Connection {
     pub(crate) async fn answer(self, mut request: Request<Incoming>) -> Result<Response<Answer>, Infallible> {
         let state = &*self.0;
         let path = request.uri().path();
+        // A load balancer checks health with any `Host`. A token is no exception: an open namespace ignores a false one.
+        let is_probe = ["/health", "/livez", "/readyz", "/version"].iter().any(|probe| path.starts_with(probe));
+        if let Err(why) = duet_origin::check(&request, state.caller.has_tls, is_probe) {
+            let refusal = json::other_origin(why);
+            return Ok(refusal.map(|body| Answer {
+                body,
+                first: None,
+                call: None,
+                connection: self,
+                budget: None,
+                _place: None,
+            }));
+        }
+
         let method = Method::of(path);
         let for_keys = path.starts_with("/etcdserverpb.KV/") || path.starts_with("/v3/kv/");
         // The answer of a read counts as unread before the next read begins.

@@ -57,6 +57,11 @@ async fn not_found(request: Request) -> Response {
     json(StatusCode::NOT_FOUND, &json!({ "error": status.message(), "code": 12, "message": status.message() }))
 }
 
+/// Returns the refusal of a foreign web page.
+pub(crate) fn other_origin(why: &str) -> Response {
+    json(StatusCode::FORBIDDEN, &json!({ "error": why, "code": 7, "message": why }))
+}
+
 async fn version() -> Response {
     let minor = VERSION.rsplit_once('.').map_or(VERSION, |(minor, _)| minor);
     let cluster = format!("{minor}.0");

@@ -75,8 +75,8 @@ impl Service {
         // The address of the client gives these requests no right. A load balancer checks health with any `Host`.
         let has_secret = request.headers().contains_key(header::AUTHORIZATION)
             || [LOGIN, READY, HEALTH].contains(&request.uri().path());
-        let checked = origin::check(request.headers(), self.has_tls, has_secret)
-            .and_then(|()| proxies::restore_method(&mut request));
+        let checked =
+            origin::check(&request, self.has_tls, has_secret).and_then(|()| proxies::restore_method(&mut request));
         let mut response = match checked {
             Ok(()) => ROUTER.clone().call(request).await.into_response(),
             Err(problem) => problem.into_response(),
