@@ -7,7 +7,10 @@ use duet_client::BoxFuture;
 use duet_console::Session;
 use duet_front::{Caller, Denied, Protocol, Stream, Users};
 use duet_http::{Service, ServingNode, User};
-use duet_proto::{Guest, Level, NamespaceId, NamespaceName, NodeId, PasswordHash, Role, Who};
+use duet_proto::{
+    Guest, Level, NamespaceId, NamespaceName, NodeId, PasswordHash, Role, Who,
+    enrolment::{Fingerprint, KeyOwner},
+};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -106,6 +109,10 @@ impl Connection {
     async fn who(&self, token: Option<&str>) -> Option<Who> {
         let Api { clients, roles, .. } = &*self.api;
         let caller = &self.caller;
+        if token.is_none() && !self.has_valid_identity().await {
+            caller.note_refusal(clients.gate(), "log in", caller.certified.as_deref(), Denied::NoUser);
+            return None;
+        }
         let proved = || {
             Some(match clients.user(token, caller)? {
                 Who::Client { name, .. } if roles.admins.contains(&name) => Who::Client { name, role: Role::Admin },
@@ -127,6 +134,20 @@ impl Connection {
             caller.note_refusal(clients.gate(), "log in", None, denied);
         }
         who
+    }
+
+    /// Returns `false` if the client's certificate of the cluster has expired for good.
+    ///
+    /// An enrolled key gets a new certificate at any time, so its expired one proves as much. Programs that speak only HTTP
+    /// cannot renew theirs.
+    async fn has_valid_identity(&self) -> bool {
+        let (Some(identity), Some(key)) = (&self.caller.identity, self.caller.key) else { return true };
+        if (self.api.now_ms() / 1000).cast_signed() <= identity.until_s {
+            return true;
+        }
+        let Ok(node) = self.api.node.upgrade() else { return false };
+        let owner = Box::pin(node.router().keys().owner(Fingerprint(key))).await;
+        matches!(owner, Ok(KeyOwner::Client { name, role }) if name == identity.name && role == identity.role)
     }
 }
 

@@ -50,6 +50,10 @@ tagged! {
         optional 19 => copies: Vec<(NamespaceName, CopyProgress)>,
         /// The slowest requests of the last minute.
         optional 20 => slow_requests: Vec<SlowRequest>,
+        /// Whether its catalog lets clients without a grant use the cluster.
+        optional 21 => is_open: bool,
+        /// The URL of its HTTP API, if it serves one.
+        optional 22 => api_url: Option<String>,
     }
 }
 

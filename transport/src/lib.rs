@@ -77,4 +77,4 @@ pub use service::{ClientConnection, Incoming, ReplySender};
 pub use stats::{LaneStats, Stats};
 pub use tls::Tls;
 pub use tls_error::{Part, TlsError};
-pub use web::WebTls;
+pub use web::{ClusterClient, WebClients, WebTls};

@@ -5,6 +5,7 @@ use std::{collections::VecDeque, net::SocketAddr, sync::Arc};
 use bytes::Bytes;
 use duet_gate::{ClientContext, Gate};
 use duet_proto::{Guest, NamespaceName, Requester, Who, audit::AuditEvent, readable::quoted};
+use duet_transport::ClusterClient;
 use parking_lot::Mutex;
 
 use crate::{Denied, connections::Slot};
@@ -19,8 +20,12 @@ pub struct Caller {
     pub address: SocketAddr,
     /// The namespace that the host name or the listener has selected.
     pub namespace: Option<NamespaceName>,
-    /// The common name in the client's certificate.
+    /// Whether the connection has TLS.
+    pub has_tls: bool,
+    /// The user in the client's certificate: the name of its identity in the cluster, or else its common name.
     pub certified: Option<Arc<str>>,
+    /// That identity, if the cluster has issued the certificate.
+    pub identity: Option<ClusterClient>,
     /// The SHA-256 of the public key in that certificate.
     pub key: Option<[u8; 32]>,
     contexts: Arc<Mutex<VecDeque<Arc<ClientContext>>>>,
@@ -32,7 +37,16 @@ impl Caller {
     /// Returns a client without a certificate.
     #[must_use]
     pub fn new(address: SocketAddr, namespace: Option<NamespaceName>) -> Caller {
-        Caller { address, namespace, certified: None, key: None, contexts: Arc::default(), slot: None }
+        Caller {
+            address,
+            namespace,
+            has_tls: false,
+            certified: None,
+            identity: None,
+            key: None,
+            contexts: Arc::default(),
+            slot: None,
+        }
     }
 
     /// Returns whether the connection has shown a right to some namespace.

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use duet_transport::WebTls;
+use duet_transport::{WebClients, WebTls};
 use parking_lot::RwLock;
 use rustls_pki_types::CertificateDer;
 
@@ -19,18 +19,19 @@ pub struct TlsFiles {
     pub cert: PathBuf,
     /// Its private key.
     pub key: PathBuf,
-    /// The authorities of the clients' certificates. Without this file, clients need none.
-    pub clients: Option<PathBuf>,
+    /// The certificates that clients may show.
+    pub clients: WebClients,
 }
 
 impl TlsFiles {
     fn load(&self, protocols: &[&[u8]]) -> Result<WebTls, TlsError> {
-        WebTls::load(&self.cert, &self.key, self.clients.as_deref(), protocols)
+        WebTls::load(&self.cert, &self.key, &self.clients, protocols)
     }
 
     /// Returns the times at which the files were written.
     fn written(&self) -> Vec<Option<SystemTime>> {
-        let files = [Some(&self.cert), Some(&self.key), self.clients.as_ref()];
+        let WebClients { required, cluster_authorities, .. } = &self.clients;
+        let files = [Some(&self.cert), Some(&self.key), required.as_ref(), Some(cluster_authorities)];
         files.into_iter().flatten().map(|path| path.metadata().and_then(|data| data.modified()).ok()).collect()
     }
 }

@@ -17,14 +17,16 @@ mod certificates;
 mod connections;
 mod host;
 mod listener;
+mod local_clients;
 mod tied_roots;
 mod tokens;
 mod users;
 
 pub use caller::Caller;
 pub use certificates::{TlsError, TlsFiles};
-pub use duet_transport::RefusedKeys;
+pub use duet_transport::{RefusedKeys, WebClients};
 pub use host::{Call, Host, Origin, Route};
 pub use listener::{CONNECTIONS, Front, FrontError, Listener, Protocol, Settings, Stream};
+pub use local_clients::LocalClients;
 pub use tied_roots::tie;
 pub use users::{Access, AccessError, Denied, PASSWORD_BYTES, Users, person};

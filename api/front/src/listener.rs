@@ -11,7 +11,7 @@ use std::{
 use duet_proto::{NamespaceName, enrolment::Fingerprint};
 use duet_transport::{RefusedKeys, WebTls};
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     sync::{Semaphore, watch},
     task::JoinSet,
@@ -20,7 +20,7 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
-    Caller,
+    Caller, LocalClients,
     certificates::{Certificates, TlsError, TlsFiles},
     connections::Connections,
     users::{Access, AccessError, Users},
@@ -56,6 +56,8 @@ pub struct Settings {
     pub listeners: Vec<Listener>,
     /// The certificates. Without them, all addresses must be of this machine alone.
     pub tls: Option<TlsFiles>,
+    /// The users of this machine who may connect, if there are no certificates.
+    pub local_clients: LocalClients,
     /// The rules for namespaces.
     pub access: Access,
     /// The file with the users' passwords.
@@ -205,8 +207,17 @@ impl Front {
         let connections = Connections::new(settings.connections);
         let sockets = settings.connections + CLOSING + listeners.len();
         let slots = Arc::new(Semaphore::new(sockets));
-        let shared =
-            Arc::new(Shared { section, protocol, connections, certificates, refused, users, stop: stop.clone() });
+        let local_clients = settings.local_clients;
+        let shared = Arc::new(Shared {
+            section,
+            local_clients,
+            protocol,
+            connections,
+            certificates,
+            refused,
+            users,
+            stop: stop.clone(),
+        });
         let mut tasks = JoinSet::new();
         for (bound, listener) in listeners {
             tracing::info!(address = %listener.address, "serving clients of {section}");
@@ -222,6 +233,7 @@ impl Front {
 
 struct Shared<S> {
     section: &'static str,
+    local_clients: LocalClients,
     protocol: S,
     connections: Connections,
     certificates: Option<Arc<Certificates>>,
@@ -286,9 +298,16 @@ impl<S: Protocol> Shared<S> {
         let stop = self.stop.clone();
         stream.set_nodelay(true).ok();
         let Some(certificates) = &self.certificates else {
+            let Ok(own) = stream.local_addr() else { return };
+            if !self.local_clients.admits(address, own).await {
+                tracing::debug!(%address, "refused a client of {section} that runs as another user");
+                timeout(HANDSHAKE, refuse_other_user(stream)).await.ok();
+                return;
+            }
             return self.protocol.serve(stream, caller, std::future::pending(), stop).await;
         };
-        let handshake = TlsAcceptor::from(certificates.current().config()).accept(stream);
+        let tls = certificates.current();
+        let handshake = TlsAcceptor::from(tls.config()).accept(stream);
         let stream = match timeout(HANDSHAKE, handshake).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {
@@ -302,7 +321,11 @@ impl<S: Protocol> Shared<S> {
         }
         let chain: Vec<_> =
             session.peer_certificates().unwrap_or_default().iter().map(|der| der.clone().into_owned()).collect();
-        caller.certified = chain.first().and_then(WebTls::common_name).map(Into::into);
+        let identity = tls.cluster_client(&chain);
+        let name = identity.as_ref().map(|identity| identity.name.clone());
+        caller.certified = name.or_else(|| tls.common_name(chain.first()?)).map(Into::into);
+        caller.identity.clone_from(&identity);
+        caller.has_tls = true;
         let key = chain.first().and_then(WebTls::public_key).map(Fingerprint::of);
         if self.refused.refuses(&chain) {
             return tracing::debug!(%address, "refused a client of {section} whose key or certificate was revoked");
@@ -311,7 +334,7 @@ impl<S: Protocol> Shared<S> {
 
         let chain = &chain;
         let invalid = async move {
-            while certificates.accept(chain) {
+            while certificates.accept(chain) && certificates.current().cluster_client(chain) == identity {
                 sleep(LOOK).await;
             }
         };
@@ -327,4 +350,13 @@ impl<S: Protocol> Shared<S> {
         };
         self.protocol.serve(stream, caller, revoked, stop).await;
     }
+}
+
+/// Tells a client why it is refused. All protocols on these ports are based on HTTP.
+async fn refuse_other_user(mut stream: TcpStream) -> io::Result<()> {
+    let answer = format!("HTTP/1.1 403 Forbidden\r\nconnection: close\r\n\r\n{}\n", LocalClients::REFUSAL);
+    stream.write_all(answer.as_bytes()).await?;
+    stream.shutdown().await?;
+    // Closing with an unread request would reset the connection, and the client could miss the answer.
+    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop)
 }

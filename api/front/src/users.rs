@@ -194,10 +194,14 @@ impl Access {
 /// Returns the user of a service for the whole cluster: that of the token, or else that of the client's certificate.
 #[must_use]
 pub fn person(token: Option<&str>, caller: &Caller, policy: &dyn Policy, now_ms: u64) -> Option<Who> {
-    let of_cluster = |name: &str| Who::Client { name: name.into(), role: Role::Client };
-    let Some(token) = token else { return caller.certified.as_deref().map(of_cluster) };
+    let Some(token) = token else {
+        let role = caller.identity.as_ref().map_or(Role::Client, |identity| identity.role);
+        return caller.certified.as_deref().map(|name| Who::Client { name: name.into(), role });
+    };
     match Access::default().holder(&Token::read(token)?, None, policy, now_ms)? {
-        Guest { namespace, user: Some((name, _)) } if namespace.is_system() => Some(of_cluster(&name)),
+        Guest { namespace, user: Some((name, _)) } if namespace.is_system() => {
+            Some(Who::Client { name, role: Role::Client })
+        }
         guest => Some(Who::Guest(guest)),
     }
 }

@@ -87,7 +87,12 @@ impl Users {
     }
 
     pub(crate) async fn user(&self, headers: &HeaderMap) -> Result<User, Problem> {
-        let no_user = || refused("no_user", "the request has no user; send a password (Basic) or a token (Bearer)");
+        let no_user = || {
+            refused(
+                "no_user",
+                "the request has no user; send a password (Basic) or a token (Bearer), or show a certificate of: duet client invite NAME --grant NAMESPACE --read",
+            )
+        };
         let Some(header) = headers.get(header::AUTHORIZATION) else {
             let user = self.authenticator.user(None).await.ok_or_else(no_user)?;
             if user.is_anonymous && proxies::is_forwarded(headers) {

@@ -12,6 +12,7 @@ use duet_cli_common::{
 };
 use duet_client::{Client, Identity, Tls};
 use duet_proto::enrolment::Fingerprint;
+use duet_report::collect;
 use duet_routing::Routed;
 use duet_transport::enrolment::{Purpose, Token};
 use serde_json::json;
@@ -96,15 +97,37 @@ async fn for_service(token: &Token, dir: &Path, may_replace: bool) -> Result<Ide
     let key = PendingKey::open(pending)?;
     let (context, identity) = enrol(token, &key, dir).await?;
     let endpoints = context.endpoints.join(",");
+    let urls = api_urls(&context)
+        .await
+        .map_err(|failure| failure.context("the key is enrolled; repeat this command to write client.env"))?
+        .join(",");
+    if urls.is_empty() {
+        say(
+            "no node that answers serves the HTTP API, which Python, JavaScript and curl need; see `api.listen` in duetd.toml",
+        );
+    }
     let variables = [
         ("ENDPOINTS", Path::new(&endpoints)),
+        ("URLS", Path::new(&urls)),
         ("CACERT", &context.cacert),
         ("CERT", &context.cert),
         ("KEY", &context.key),
     ];
-    let lines = variables.map(|(name, value)| format!("DUET_{name}={}\n", quoted(value)));
-    replace(&dir.join(VARIABLES), (heading + &lines.concat()).as_bytes())?;
+    let known = variables.into_iter().filter(|(_, value)| !value.as_os_str().is_empty());
+    let lines = String::from_iter(known.map(|(name, value)| format!("DUET_{name}={}\n", quoted(value))));
+    replace(&dir.join(VARIABLES), (heading + &lines).as_bytes())?;
     key.finish().map(|()| identity)
+}
+
+/// Returns the URLs of the nodes whose HTTP API knows a client by its certificate.
+async fn api_urls(context: &Context) -> Result<Vec<String>, Failure> {
+    let tls = Tls::load(&context.cacert, &context.cert, &context.key)
+        .map_err(|error| Failure::failed(error.to_string()))?;
+    let client = Client::builder().endpoints(context.endpoints.clone()).tls(tls).connect().await?;
+    let topology = client.topology().await?;
+    let started = Vec::from_iter(topology.nodes.iter().filter(|node| node.boot.0 > 0).map(|node| node.id));
+    let urls = collect::reports_of(&client, &started).await.into_values().filter_map(|report| report.api_url);
+    Ok(urls.filter(|url| url.starts_with("https:")).collect())
 }
 
 async fn enrol(token: &Token, key: &PendingKey, folder: &Path) -> Result<(Context, Identity), Failure> {

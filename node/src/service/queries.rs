@@ -64,6 +64,8 @@ async fn report(node: &Node) -> NodeReport {
         renewal_fault: node.certificates().renewal_fault(),
         copies: node.copies(),
         slow_requests: node.slow_requests().list(),
+        is_open: router.view().is_open(),
+        api_url: node.config().api_url(),
         unknown: Default::default(),
     }
 }
@@ -98,6 +100,8 @@ fn filter_report(client: &ClientContext, report: &mut NodeReport) {
         copies,
         slow_requests,
         signs: _,
+        is_open: _,
+        api_url: _,
         renewal_fault: _,
         cut_off_since_ms: _,
         problems: _,

@@ -61,6 +61,9 @@ impl Setup {
         let (_, config) = places.read_config()?.ok_or_else(|| failed("the configuration has vanished"))?;
         let mut lines = describe(&config, &places, is_new);
         lines.extend(admin::set_up(&config, &places)?);
+        if matches!(self, Setup::Init(_)) && is_new {
+            lines.extend(start::schedule_snapshots(&config, &places, options.no_start)?);
+        }
         lines.push(start::start(&config, &places, options.no_start)?);
         Ok(lines.join("\n"))
     }
@@ -207,9 +210,8 @@ fn describe(config: &Resolved, places: &Places, is_new: bool) -> Vec<String> {
     if let Some(key) = &config.renewal.authority_key {
         lines.push(format!("  signing key    {}; its owner can create any certificate", key.display()));
     }
-    if let Some(listener) = config.api.iter().filter(|api| api.tls.is_some()).find_map(|api| api.listeners.first()) {
-        let address = address_of(crate::signer::host_of(advertise), listener.address.port());
-        lines.push(format!("  HTTP API       https://{address}; clients trust {}", config.tls.ca.display()));
+    if let Some(url) = config.api_url().filter(|url| url.starts_with("https:")) {
+        lines.push(format!("  HTTP API       {url}; clients trust {}", config.tls.ca.display()));
     }
     lines
 }

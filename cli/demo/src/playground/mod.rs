@@ -170,7 +170,7 @@ impl Playground {
         self.etcd.iter().map(|port| format!("http://127.0.0.1:{port}")).collect()
     }
 
-    /// Creates the namespace for etcd clients, unless it exists.
+    /// Creates the namespace for etcd clients, unless it exists. As in a new etcd, they then need no user.
     ///
     /// # Errors
     /// If the cluster does not answer.
@@ -192,9 +192,10 @@ impl Playground {
                 Err(ClientError::Cluster(Error::NeedsUpgrade { .. })) if Instant::now() < deadline => {
                     sleep(LEVEL_PAUSE).await;
                 }
-                set => return set.map(|_| ()).map_err(Into::into),
+                set => break set.map(drop)?,
             }
         }
+        Ok(client.admin().set_closed(None, false).await?)
     }
 
     /// The ids of the nodes.
@@ -303,6 +304,8 @@ impl Playground {
             command.env("DUETD_API_LISTEN", format!("127.0.0.1:{port}"));
             command.env("DUETD_API_ANONYMOUS", std::env::var_os("DUETD_API_ANONYMOUS").unwrap_or("admin".into()));
         }
+        // These ports need no user, so other users of the machine must not reach them.
+        command.env("DUETD_LOCAL_CLIENTS", std::env::var_os("DUETD_LOCAL_CLIENTS").unwrap_or("owner".into()));
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let child = Command::from(command)
             .kill_on_drop(true)

@@ -59,7 +59,7 @@ pub async fn run(options: &args::Playground, printer: Printer) -> Result<Exit, F
 
         let url = format!("{}/v1/ns/shop", summary.api.first().map_or("", String::as_str));
         let curl = format!(
-            "Over HTTP, every program on this machine is an administrator:\n\n  curl -X PUT {url}\n  \
+            "Over HTTP, each of your programs on this machine is an administrator:\n\n  curl -X PUT {url}\n  \
              curl -X PUT {url}/keys/order/1 -d 'two coffees'\n  curl {url}/keys/order/1\n\n"
         );
         if !cluster.etcd_urls().is_empty() {

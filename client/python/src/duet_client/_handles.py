@@ -6,6 +6,7 @@ from typing import Any, Generic, Self
 
 import httpx
 
+from . import _environment
 from ._arguments import exclusive, string
 from ._nodes import Nodes
 from ._pools import Http, Pools
@@ -44,6 +45,14 @@ class ClientBase(Generic[Http]):
             "user:password@ in an address": any(httpx.URL(address).userinfo for address in self._nodes.addresses),
         }
         exclusive(**credentials)
+
+    @classmethod
+    def from_env(cls, **options: Any) -> Self:
+        """Creates a client from the variables of `client.env`: `DUET_URLS`, `DUET_CACERT`, `DUET_CERT` and `DUET_KEY`.
+
+        The options are those of the constructor, apart from `verify`.
+        """
+        return cls(_environment.addresses(), verify=_environment.tls(), **options)
 
     @staticmethod
     def _connection(**options: Any) -> Http:
