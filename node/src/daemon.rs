@@ -193,7 +193,7 @@ pub enum CheckError {
     /// The store of a node that was set up is missing.
     #[error(
         "`data_dir` = {path:?} has no store, although this machine is node {node}. Mount its disk. If the disk is lost, \
-         run `duet node invite --replace {node} --lost`, and here the command that it prints; a cluster of one node needs a snapshot"
+         run `duet node invite --replace {node} --lost`, and here `duetd join`; a cluster of one node needs a snapshot"
     )]
     NoStore {
         /// The path.
@@ -474,6 +474,7 @@ async fn serve(
     drop(starting);
     systemd::ready();
     let ended = supervise(&node, &mut signals, again, &mut rotation).await;
+    renewal::give_up_authority(&node).await;
     systemd::stopping(stop + STORE_CLOSE_TIMEOUT);
     drop(stop_http);
     again.level.report_left_out();

@@ -38,6 +38,9 @@ pub(crate) async fn run(node: &Node, stored: &Notify) -> Infallible {
 
     let renewals = async {
         loop {
+            if give_up_authority(node).await {
+                return std::future::pending().await;
+            }
             let loaded = load_authority(node).await;
             report(node, loaded.and(renew(node, stored).await).err());
             sleep(PAUSE).await;
@@ -50,6 +53,30 @@ pub(crate) async fn run(node: &Node, stored: &Notify) -> Infallible {
         }
     };
     tokio::select! { never = renewals => never, never = enrolments => never }
+}
+
+/// Erases the authority's key if this node is leaving the cluster. Returns whether the node has ceased to sign.
+///
+/// The last signer keeps the key, because it may be the only copy. So does a node whose key is not in its own folder.
+pub(crate) async fn give_up_authority(node: &Node) -> bool {
+    let config = node.config();
+    let own_file = config.tls.key.ends_with("pki/node.key").then(|| config.tls.key.with_file_name("ca.key"));
+    let Some(path) = own_file.filter(|own| config.renewal.authority_key.as_ref() == Some(own)) else { return false };
+    let Some(authority) = node.certificates().authority() else { return false };
+    let mut signers = node.router().keys().signers().into_iter();
+    let has_heir = signers.any(|signer| signer.node != config.node && signer.authority == authority.fingerprint());
+    if !has_heir || !node.router().view().has_left(config.node) {
+        return false;
+    }
+
+    node.sign_with(None);
+    match on_disk(move || fs::remove_file(path)).await {
+        Ok(()) => tracing::info!("erased the authority's key, because this node leaves the cluster"),
+        Err(why) => {
+            tracing::error!(why, "cannot erase `tls.ca_key`, although this node leaves the cluster; erase it")
+        }
+    }
+    true
 }
 
 fn report(node: &Node, fault: Option<String>) {

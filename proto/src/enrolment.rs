@@ -7,6 +7,21 @@ use sha2::{Digest, Sha256};
 
 use crate::{NodeId, Role, readable::moment, tagged::tagged};
 
+/// The beginning of the name in the context on a signer's machine. The id of the node follows.
+const SERVER_ADMIN: &str = "admin@node-";
+
+/// Returns the name of the administrator that `duetd init` and `duetd join` create on the machine of a signer.
+#[must_use]
+pub fn server_admin(node: NodeId) -> String {
+    format!("{SERVER_ADMIN}{node}")
+}
+
+/// Returns the node to which the name of such an administrator belongs.
+#[must_use]
+pub fn server_of_admin(name: &str) -> Option<NodeId> {
+    name.strip_prefix(SERVER_ADMIN)?.parse().ok()
+}
+
 /// The SHA-256 of a public key, or of an invitation's secret.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Fingerprint(pub [u8; 32]);

@@ -116,7 +116,7 @@ pub(crate) enum User {
     List(Scope),
     /// Show the permissions that a user has by all its roles, in all namespaces
     Show(Named),
-    /// Delete a user and its own grants; without --in, in all namespaces
+    /// Delete a user and its own grants; without --in, in all namespaces and with its invited keys
     Delete(Named),
     /// Read a new password from standard input; this ends the user's tokens and their watches
     Password {

@@ -8,7 +8,7 @@ use duet_cli_common::{
     prompt::agree,
 };
 use duet_client::{Client, Error, NodeId, Role};
-use duet_proto::{Class, NodeInfo};
+use duet_proto::{Class, NodeInfo, enrolment::server_admin};
 use duet_report::{
     balance::{obstacles, standstill},
     collect,
@@ -53,6 +53,12 @@ pub(crate) async fn run(client: &Client, args: Node, printer: Printer) -> Result
         }
         Node::Remove { node, yes } => {
             Departure::of(client, node).await?.confirm(yes)?;
+            if client.whoami().await.is_ok_and(|me| me.user == server_admin(node)) {
+                return Err(Failure::failed(format!(
+                    "your context ends with node {node}; run this on another machine, or first get an identity of your \
+                     own: duet client invite NAME --role admin"
+                )));
+            }
             let admin = client.admin();
             // If the node itself took the request, it may end before its answer arrives. Another node
             // answers the second request, which does no harm.

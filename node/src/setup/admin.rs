@@ -3,7 +3,7 @@
 use duet_cli_common::{contexts::Contexts, failure::Failure, invitation::ClientFiles};
 use duet_proto::Role;
 use duet_transport::{
-    CertificateAuthority, Identity, PrivateKey, Tls, Validity,
+    CertificateAuthority, Identity, Principal, PrivateKey, Tls, Validity,
     enrolment::{self, Access, Presented},
 };
 
@@ -17,11 +17,15 @@ pub(super) fn set_up(config: &Resolved, places: &Places) -> Result<Option<String
     let authority = CertificateAuthority::of_signer(&tls, key_file).map_err(failed)?;
     let contexts = Contexts::of_user()?;
 
+    let client = duet_proto::enrolment::server_admin(config.node);
     for name in contexts.names()? {
         let is_admin = contexts.read(&name).is_ok_and(|context| {
             let own = Tls::load(&context.cacert, &context.cert, &context.key);
             own.is_ok_and(|own| {
-                authority.has_issued(&Presented::of(&own)) && own.identity().role() == Some(Role::Admin)
+                // The context of an earlier node on this machine ends with that node.
+                let is_lasting = matches!(&own.identity().principal, Principal::Client { name, role: Role::Admin }
+                    if *name == client || duet_proto::enrolment::server_of_admin(name).is_none());
+                is_lasting && authority.has_issued(&Presented::of(&own))
             })
         });
         if is_admin {
@@ -29,17 +33,13 @@ pub(super) fn set_up(config: &Resolved, places: &Places) -> Result<Option<String
         }
     }
 
-    let client = format!("admin@node-{}", config.node);
     let identity = Identity::client(config.cluster.clone(), &client, Role::Admin).map_err(failed)?;
     let key = PrivateKey::generate(None).map_err(failed)?;
     let validity = Validity::seconds(config.renewal.lifetime_s);
     let certificate = authority.certify(key.certificate(), &identity, validity, &[]).map_err(failed)?;
     places.write(&renewal::new_admin_file(key_file), &certificate, Access::PUBLIC)?;
 
-    // A machine cannot always resolve or reach the address that it advertises.
-    let listen = config.listen;
-    let local =
-        if listen.ip().is_unspecified() { address_of("127.0.0.1", listen.port()) } else { listen.to_string() };
+    let local = local_endpoint(config);
     let mut endpoints =
         Vec::from_iter([&local, &config.advertise].into_iter().chain(config.founders.values()).cloned());
     endpoints.dedup();
@@ -52,4 +52,10 @@ pub(super) fn set_up(config: &Resolved, places: &Places) -> Result<Option<String
 
     let program = if daemon::is_root() && std::env::var_os("SUDO_USER").is_some() { "sudo duet" } else { "duet" };
     Ok(Some(format!("  context        {name}, in which `{program}` is {client}")))
+}
+
+/// Returns the address of the node for programs on its machine, which cannot always resolve or reach the advertised one.
+pub(super) fn local_endpoint(config: &Resolved) -> String {
+    let listen = config.listen;
+    if listen.ip().is_unspecified() { address_of("127.0.0.1", listen.port()) } else { listen.to_string() }
 }

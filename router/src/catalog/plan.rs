@@ -16,13 +16,13 @@ pub(crate) mod restore;
 mod safeguards;
 mod settings;
 mod switch;
-mod teams;
+pub(crate) mod teams;
 
 use std::collections::BTreeSet;
 
 use duet_proto::{
     Admin, Change, Compare, Error, Expect, Level, Mode, Mutation, NamespaceId, NamespaceName, NodeId, NodePhase, Op,
-    Resource, Stamp, limits, revision, snapshot::Replication,
+    Resource, RightsChange, Stamp, limits, revision, snapshot::Replication,
 };
 pub(crate) use members::{MAX_EARLIER, MembershipReport, report_membership, waits_for_others};
 pub(crate) use nodes::{Registration, Started, another_disk, register};
@@ -211,6 +211,9 @@ pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64, away: &[NodeId]) ->
         Admin::ShowHistory { name } => Ok(Plan::new(Goal::History(find(view, name)?.record.id))),
         Admin::AddNode { address } => nodes::add(view, address, None),
         Admin::RemoveNode { node } => nodes::request_removal(view, *node, away),
+        Admin::ChangeRights { name: None, change } if let RightsChange::DeleteUser(user) = &**change => {
+            teams::delete_user(view, user, wall_ms)
+        }
         Admin::ChangeRights { name, change } => teams::change_rights(view, name.as_ref(), change),
         Admin::ShowDefaultQuotas => Ok(Plan::new(Goal::DefaultQuotas)),
         Admin::ShowTerms { name } => Ok(Plan::new(Goal::Policy(find(view, name)?.record.id))),

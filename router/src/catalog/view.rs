@@ -246,6 +246,12 @@ impl View {
         self.reached.get(name).map_or(0, |entry| entry.record.revision)
     }
 
+    /// Returns whether the cluster exists, and serves clients without a grant.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.next.is_some() && !self.cluster().is_some_and(|table| table.closed)
+    }
+
     /// Returns the quotas of new namespaces.
     #[must_use]
     pub fn defaults(&self) -> &[DefaultQuota] {
@@ -289,6 +295,13 @@ impl View {
     #[must_use]
     pub fn is_active(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|entry| entry.record.state == NodeState::Active)
+    }
+
+    /// Returns whether a node was removed, or its removal can no longer be called off.
+    #[must_use]
+    pub fn has_left(&self, node: NodeId) -> bool {
+        self.nodes.contains_key(&node)
+            && (!self.is_active(node) || self.placement_of(node).phase == NodePhase::Leaving)
     }
 
     /// Returns the nodes of the cluster that have started at least once.

@@ -7,11 +7,14 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 use duet_proto::{
     Error, Level, NamespaceName, NodeId, NodePhase,
-    enrolment::{EnrolledKey, EnrolmentAdmin, Fingerprint, Invitation, InvitationState, Invitee, KeyOwner, Signer},
+    enrolment::{
+        EnrolledKey, EnrolmentAdmin, Fingerprint, Invitation, InvitationState, Invitee, KeyOwner, Signer,
+        server_of_admin,
+    },
     limits,
 };
 
-use super::{Goal, Plan, changing, invalid, level, nodes};
+use super::{Goal, Plan, changing, invalid, level, nodes, teams};
 use crate::catalog::{Entry, Key, NodeState, View};
 
 /// A node becomes a signer by default while the cluster has fewer than these.
@@ -58,7 +61,12 @@ pub(super) fn administer(view: &View, request: &EnrolmentAdmin, now_ms: u64) -> 
             Ok(revoke_invitation(Plan::new(Goal::Done), found))
         }
         EnrolmentAdmin::Restore { clients, authority } => Ok(restore(view, clients, *authority)),
-        EnrolmentAdmin::RevokeClient { name, key } => revoke_client(view, name, key.as_deref(), now_ms),
+        EnrolmentAdmin::RevokeClient { name, key } => {
+            let unknown = "duet client list has no such client or key; a certificate of duet pki issue belongs into `tls.revoked`";
+            let keys = revoke_client(view, name, key.as_deref(), now_ms).ok_or_else(|| invalid(unknown.into()))?;
+            // The owner of a lost laptop keeps the other keys, and so the grants.
+            if key.is_some() { Ok(keys) } else { Ok(teams::withdraw(view, name, now_ms)?.unwrap_or(keys)) }
+        }
     }
 }
 
@@ -90,7 +98,8 @@ fn revoke_invitation(plan: Plan, (secret, entry): (&Fingerprint, &Entry<Invitati
     plan.amend(Key::Invitation(*secret), Some(entry), |old| old.map(|old| Invitation { revoked: true, ..old }))
 }
 
-fn revoke_client(view: &View, client: &str, id: Option<&str>, now_ms: u64) -> Result<Plan, Error> {
+/// Plans to revoke one key of a client, or all its keys and invitations. Returns `None` if it has none.
+pub(super) fn revoke_client(view: &View, client: &str, id: Option<&str>, now_ms: u64) -> Option<Plan> {
     let mut keys = Vec::from_iter(view.enrolled.iter().filter(|(key, entry)| {
         matches!(&entry.record.owner, KeyOwner::Client { name, .. } if name == client)
             && id.is_none_or(|id| key.has_id(id))
@@ -99,9 +108,7 @@ fn revoke_client(view: &View, client: &str, id: Option<&str>, now_ms: u64) -> Re
         matches!(&entry.record.invitee, Invitee::Client { name, .. } if name == client) && id.is_none()
     }));
     if keys.is_empty() && invitations.is_empty() {
-        let why =
-            "duet client list has no such client or key; a certificate of duet pki issue belongs into `tls.revoked`";
-        return Err(invalid(why.into()));
+        return None;
     }
 
     keys.retain(|(_, entry)| !entry.record.revoked);
@@ -122,7 +129,7 @@ fn revoke_client(view: &View, client: &str, id: Option<&str>, now_ms: u64) -> Re
         entry.record.revoked && entry.stamp.hlc.millis() + 2000 * limits::ENROLMENT_S < now_ms
     };
     let spent = view.enrolled.iter().filter(|(_, entry)| is_spent(entry)).take(AT_ONCE);
-    Ok(spent.fold(plan, |plan, (key, _)| plan.delete(Key::Enrolled(*key))))
+    Some(spent.fold(plan, |plan, (key, _)| plan.delete(Key::Enrolled(*key))))
 }
 
 fn restore(view: &View, clients: &[(Fingerprint, EnrolledKey)], authority: Option<Fingerprint>) -> Plan {
@@ -278,16 +285,22 @@ fn without_other_keys(plan: Plan, view: &View, node: NodeId, key: Fingerprint) -
     own.filter(|(other, _)| **other != key).fold(plan, |plan, (other, _)| plan.delete(Key::Enrolled(*other)))
 }
 
-/// Returns whether a key was revoked, or its node was removed.
+/// Returns whether a key was revoked, or belongs to the machine of a removed node.
 pub(crate) fn is_refused(view: &View, key: &EnrolledKey) -> bool {
-    let is_removed = |id| view.nodes.get(&id).is_some_and(|node| node.record.state == NodeState::Removed);
-    key.revoked || matches!(key.owner, KeyOwner::Node { id, .. } if is_removed(id))
+    let server = match &key.owner {
+        KeyOwner::Node { id, .. } => Some(*id),
+        KeyOwner::Client { name, .. } => server_of_admin(name).filter(|_| key.invitation.is_none()),
+    };
+    key.revoked
+        || server.and_then(|id| view.nodes.get(&id)).is_some_and(|node| node.record.state == NodeState::Removed)
 }
 
-/// Returns the keys of all clients, also the revoked ones.
+/// Returns the keys of all clients. The refused ones count as revoked, so they stay refused after a restore.
 pub(crate) fn clients(view: &View) -> impl Iterator<Item = (Fingerprint, EnrolledKey)> {
     let clients = view.enrolled.iter().filter(|(_, entry)| matches!(entry.record.owner, KeyOwner::Client { .. }));
-    clients.map(|(key, entry)| (*key, EnrolledKey::clone(&entry.record)))
+    clients.map(|(key, entry)| {
+        (*key, EnrolledKey { revoked: is_refused(view, &entry.record), ..EnrolledKey::clone(&entry.record) })
+    })
 }
 
 /// Returns the signers, the one with the latest entry first.

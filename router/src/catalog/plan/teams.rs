@@ -1,18 +1,24 @@
 //! Plans that change rights.
 
 use duet_gate::Policy;
-use duet_proto::{Error, Level, NamespaceId, NamespaceName, PasswordHash, RightsChange, RightsTable};
+use duet_proto::{Error, Level, NamespaceId, NamespaceName, PasswordHash, RightsChange, RightsFault, RightsTable};
 
-use super::{Goal, Plan, find, level, refuse_system, safeguards};
+use super::{Goal, Plan, enrolment, find, level, refuse_system, safeguards};
 use crate::catalog::{Key, View};
+
+/// Adds a closed rights table to the registration of a node, if that registration creates the catalog. So a new cluster is
+/// never open. The table has the revision 0, so a restore may still bring its users.
+pub(crate) fn close_new_cluster(registration: Plan, view: &View) -> Plan {
+    if view.namespace(&NamespaceName::system()).is_some() {
+        return registration;
+    }
+    registration.put(Key::Rights(NamespaceId::SYSTEM), &RightsTable { closed: true, ..RightsTable::default() })
+}
 
 /// Plans a change of the rights table of a namespace, or of the cluster.
 pub(super) fn change_rights(view: &View, name: Option<&NamespaceName>, change: &RightsChange) -> Result<Plan, Error> {
     let (id, plan) = begin(view, name, Goal::Done)?;
-    match (name, change) {
-        (None, RightsChange::DeleteUser(user)) => delete_everywhere(plan, view, user, change),
-        _ => change_table(plan, view, id, name, change),
-    }
+    change_table(plan, view, id, name, change)
 }
 
 fn change_table(
@@ -35,15 +41,28 @@ fn change_table(
     })
 }
 
-/// Plans to delete a user of the cluster. A user without a password in the rights table of a namespace is the same person.
-/// Tables can be large, so each transaction changes one of them, and that of the cluster comes last.
-fn delete_everywhere(plan: Plan, view: &View, user: &str, change: &RightsChange) -> Result<Plan, Error> {
+/// Plans to end all that a name can do: its password, its tokens and its grants, and then its keys and invitations. Returns
+/// `None` if the cluster does not know the name.
+///
+/// A user without a password in the rights table of a namespace is the same person. Tables can be large, so each transaction
+/// changes one of them. The keys come last, because administrators who withdraw themselves lose their connection then.
+pub(super) fn withdraw(view: &View, user: &str, now_ms: u64) -> Result<Option<Plan>, Error> {
+    let keys = enrolment::revoke_client(view, user, None, now_ms);
     let has_user = |table: &RightsTable| table.users.get(user).is_some_and(|user| user.password.is_none());
-    let mut names = view.rights_tables().into_iter().filter(|(_, table)| has_user(table)).map(|(name, _)| name);
-    let Some(name) = names.next() else { return change_table(plan, view, NamespaceId::SYSTEM, None, change) };
-    let is_last = names.next().is_none() && !view.cluster().is_some_and(|table| table.users.contains_key(user));
-    let (id, plan) = begin(view, Some(name), if is_last { Goal::Done } else { Goal::Again })?;
-    change_table(plan, view, id, Some(name), change)
+    let of_namespaces = view.rights_tables().into_iter().filter(|(_, table)| has_user(table));
+    let of_cluster = view.cluster().filter(|table| table.users.contains_key(user)).map(|_| None);
+    let mut tables = of_namespaces.map(|(name, _)| Some(name)).chain(of_cluster);
+    let Some(name) = tables.next() else { return Ok(keys) };
+
+    let is_last = tables.next().is_none() && keys.is_none();
+    let (id, plan) = begin(view, name, if is_last { Goal::Done } else { Goal::Again })?;
+    change_table(plan, view, id, name, &RightsChange::DeleteUser(user.into())).map(Some)
+}
+
+/// Plans to delete a user of the cluster.
+pub(super) fn delete_user(view: &View, user: &str, now_ms: u64) -> Result<Plan, Error> {
+    level::needs(view, Level::TEAMS, "permissions and quotas")?;
+    withdraw(view, user, now_ms)?.ok_or_else(|| RightsFault::UserNotFound(user.into()).into())
 }
 
 /// Returns the id of a namespace, and a plan that fails if the namespace is deleted meanwhile.
