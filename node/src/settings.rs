@@ -214,6 +214,7 @@ fn router(config: &Resolved, start: Start, build: Build, process: Process) -> Ro
         start,
         address: config.advertise.clone(),
         founders: config.founders.iter().map(|(id, address)| Founder { id: *id, address: address.clone() }).collect(),
+        founds_open: config.founds_open,
         site: config.site.clone(),
         dead_after: config.timing.dead_after,
         value_max: config.limits.value_bytes,

@@ -344,6 +344,22 @@ pub enum Missing {
     Lease(Right, LeaseId),
 }
 
+impl Denial {
+    /// Returns a clause with the command that grants the missing right.
+    pub(crate) fn advice(&self) -> String {
+        let Some(user) = &self.user else { return "log in as a user that has a grant".into() };
+        let flag = match self.missing {
+            Missing::Keys(Right::Admin, _) | Missing::Lease(Right::Admin, _) => "--admin",
+            Missing::Keys(Right::Write, _) | Missing::Lease(Right::Write, _) => "--write",
+            _ => "--read",
+        };
+        // A client may choose its own name, and an administrator will paste this command into a shell.
+        let is_plain = !user.starts_with('-') && user.chars().all(|c| c.is_alphanumeric() || "._-@".contains(c));
+        let user = if is_plain { user } else { "USER" };
+        format!("an administrator can allow it with: duet grant {} --to {user} {flag}", self.namespace)
+    }
+}
+
 impl fmt::Display for Denial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.user {

@@ -153,6 +153,7 @@ def check(site, places):
 
         # The node's own certificate has all names of the HTTP API.
         assert admin.run("duet", "--timeout", "30s", "user", "add", "ops", "--password", stdin="secret\n").returncode == 0
+        duet("grant strong --to ops --read")
         restart_with_api("", {})
         for host in ("duet-api", f"duet-api.{DOMAIN}", f"duet-1.duet.{NAMESPACE}.svc"):
             assert curl(f"{host}:7480", "ns/strong/keys/first", "--cacert pki/ca.pem -u ops:secret") == "kept"

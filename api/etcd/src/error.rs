@@ -51,7 +51,7 @@ errors! {
 /// The metadata that names the missing right or the quota. The text of the error must be etcd's.
 pub(crate) const REASON: &str = "duet-reason";
 
-fn because(mut status: Status, reason: &Error) -> Status {
+fn because(mut status: Status, reason: &(impl ToString + ?Sized)) -> Status {
     let reason = reason.to_string();
     let ascii: String =
         reason.chars().map(|c| if c.is_ascii() { c.to_string() } else { c.escape_unicode().to_string() }).collect();
@@ -70,7 +70,11 @@ pub(crate) fn cancel_reason(why: &Status) -> String {
 pub(crate) fn denied(denied: Denied) -> Status {
     match denied {
         Denied::InvalidToken => invalid_token(),
-        Denied::NoUser => no_user(),
+        Denied::NoUser => because(
+            no_user(),
+            "log in; an administrator creates a user with: duet user add USER --password, \
+             and then: duet grant NAMESPACE --to USER --read --write",
+        ),
         Denied::NoNamespace => Status::failed_precondition(denied.to_string()),
         Denied::NoUsers => authentication_off(),
         Denied::WrongPassword => authentication_failed(),

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, DirBuilder, File},
-    io::{self, Read},
+    io::{self, BufRead, IsTerminal, Read},
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf, absolute},
     time::Duration,
@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     contexts::Context,
     failure::{Exit, Failure, about},
+    output::say,
 };
 
 /// The time for an election, or for the cluster to notice that a replaced node has gone.
@@ -27,12 +28,12 @@ const PATIENCE: Duration = Duration::from_secs(15);
 // A doc comment would replace the description of each command that has these options.
 #[allow(missing_docs)]
 #[derive(Debug, Args)]
-#[group(required = true, multiple = false)]
+#[group(multiple = false)]
 pub struct TokenSource {
-    /// The invitation, or - to read it from standard input
+    /// The invitation, which other users then see in the list of processes [default: ask, or read standard input]
     #[arg(value_parser = |text: &str| Ok::<_, String>(Hidden(text.to_owned())))]
     token: Option<Hidden<String>>,
-    /// Read the invitation from a file, so that other users do not see it in the list of processes
+    /// Read the invitation from a file
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 }
@@ -48,11 +49,23 @@ impl TokenSource {
             (_, Some(path)) => {
                 File::open(path).and_then(|mut file| read(&mut file)).map_err(about("--token-file".as_ref()))?
             }
+            _ if io::stdin().is_terminal() => {
+                say("Paste the invitation, and press Enter:");
+                let mut lines = io::stdin().lock().lines();
+                let pasted = lines.find(|line| !line.as_ref().is_ok_and(|line| line.trim().is_empty()));
+                read(&mut pasted.transpose()?.unwrap_or_default().as_bytes())?
+            }
             _ => read(&mut io::stdin())?,
         };
         let is_file = self.token.as_ref().is_some_and(|Hidden(token)| Path::new(token).is_file());
         let advice = if is_file { "; name a file with --token-file" } else { "" };
-        Token::find(&text).map_err(|error| Failure::usage(format!("{error}{advice}")))
+        let token = Token::find(&text).map_err(|error| Failure::usage(format!("{error}{advice}")))?;
+        if self.token.as_ref().is_some_and(|Hidden(token)| token != "-") {
+            say(
+                "warning: an argument shows in `ps` and in the shell's history; without one, this command asks for the invitation",
+            );
+        }
+        Ok(token)
     }
 }
 

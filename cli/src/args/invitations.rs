@@ -46,12 +46,17 @@ pub(crate) enum Clients {
         /// Role of the client: client (reads and writes data) or admin (also manages the cluster)
         #[arg(long, default_value = "client", value_parser = super::role())]
         role: Role,
+        /// Grant it permissions in a namespace, or in a pattern with *; repeat the option for several
+        #[arg(long, value_name = "NAMESPACES")]
+        grant: Vec<duet_proto::Pattern>,
+        #[command(flatten)]
+        rights: Box<super::Rights>,
         #[command(flatten)]
         terms: Terms,
     },
     /// List the clients that have joined, with one line for each key
     List,
-    /// Disconnect a client for good, and revoke its open invitations
+    /// End all access of a client: its keys, open invitations, password and grants
     Revoke {
         /// Name of the client
         name: String,

@@ -1,6 +1,10 @@
 //! `duet node invite`, `duet client` and `duet invitation`.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    io::{self, IsTerminal},
+    net::SocketAddr,
+    time::Duration,
+};
 
 use duet_cli_common::{
     failure::Failure,
@@ -8,7 +12,7 @@ use duet_cli_common::{
 };
 use duet_client::{Client, Identity};
 use duet_proto::{
-    Admin, Response,
+    Admin, Grantee, Response, Role,
     enrolment::{EnrolmentAdmin, Enrolments, Fingerprint, Invitation, Invitee, KeyOwner},
 };
 use duet_report::status::word;
@@ -25,16 +29,33 @@ const NAMED_SIGNERS: usize = 5;
 
 pub(super) async fn invite_node(client: &Client, args: &InviteNode, printer: Printer) -> Result<(), Failure> {
     let signer = (args.signer || args.no_signer).then_some(args.signer);
-    invite(client, Invitee::Node { signer, replaces: args.replace, forgets: args.lost }, &args.terms, printer).await
+    let invitee = Invitee::Node { signer, replaces: args.replace, forgets: args.lost };
+    invite(client, invitee, &args.terms).await?.print(printer)
 }
 
 /// Runs `duet client`.
 pub(super) async fn clients(client: &Client, args: Clients, printer: Printer) -> Result<(), Failure> {
     match args {
-        Clients::Invite { name, role, terms } => {
+        Clients::Invite { name, role, grant, rights, terms } => {
+            if grant.is_empty() && rights.are_named() {
+                return Err(Failure::usage("name the namespaces of these permissions with --grant"));
+            }
+            let grants: Vec<_> =
+                grant.into_iter().map(|pattern| rights.to_give(pattern)).collect::<Result<_, _>>()?;
             let cluster = client.topology().await?.cluster.clone();
             Identity::client(cluster, &name, role).map_err(|error| Failure::usage(error.why))?;
-            invite(client, Invitee::Client { name, role }, &terms, printer).await
+
+            // If a grant fails, the invitation does no harm: its secret is never printed.
+            let invited = invite(client, Invitee::Client { name: name.clone(), role }, &terms).await?;
+            for grant in &grants {
+                client.admin().grant(Grantee::User(name.clone()), grant.clone()).await?;
+            }
+            if grants.is_empty() && role == Role::Client {
+                say(format!(
+                    "this adds no permission; for that, run: duet grant NAMESPACE --to {name} --read --write"
+                ));
+            }
+            invited.print(printer)
         }
         Clients::List => list_clients(ask(client, EnrolmentAdmin::List).await?, printer),
         Clients::Revoke { name, id } => {
@@ -60,10 +81,18 @@ pub(super) async fn run(client: &Client, args: Invitations, printer: Printer) ->
     }
 }
 
-async fn invite(client: &Client, invitee: Invitee, terms: &Terms, printer: Printer) -> Result<(), Failure> {
-    let (purpose, program) = match invitee {
-        Invitee::Node { replaces, .. } => (Purpose::Node(replaces), "duetd"),
-        Invitee::Client { .. } => (Purpose::Client, "duet"),
+/// A new invitation, with its secret.
+struct Invited {
+    token: Token,
+    invitation: Invitation,
+    lifetime_ms: u64,
+    now_ms: u64,
+}
+
+async fn invite(client: &Client, invitee: Invitee, terms: &Terms) -> Result<Invited, Failure> {
+    let purpose = match invitee {
+        Invitee::Node { replaces, .. } => Purpose::Node(replaces),
+        Invitee::Client { .. } => Purpose::Client,
     };
     let secret = Token::new_secret();
     let id = Fingerprint::of(&secret.0);
@@ -76,26 +105,39 @@ async fn invite(client: &Client, invitee: Invitee, terms: &Terms, printer: Print
     let signers = all.signers.iter().filter(|signer| signer.authority == latest.authority);
     let signers = Vec::from_iter(signers.take(NAMED_SIGNERS).map(|signer| signer.address.clone()));
     let token = Token { purpose, signers, authority: latest.authority, secret };
+    Ok(Invited { token, invitation: invitation.clone(), lifetime_ms, now_ms: all.now_ms })
+}
 
-    let uses = counted(terms.uses.into(), "use");
-    say(format!(
-        "invitation {} for {}: {uses} within {}; keep it secret",
-        id.id(),
-        invitation.invitee,
-        span(lifetime_ms)
-    ));
-    if token.signers.iter().all(|address| address.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback()))
-    {
-        say(
-            "warning: it works only on this machine; for others, set `advertise` in duetd.toml, restart duetd, and invite again",
-        );
+impl Invited {
+    fn print(&self, printer: Printer) -> Result<(), Failure> {
+        let Invited { token, invitation, lifetime_ms, now_ms } = self;
+        let id = Fingerprint::of(&token.secret.0);
+        let uses = counted(invitation.uses.into(), "use");
+        say(format!(
+            "invitation {} for {}: {uses} within {}; keep it secret",
+            id.id(),
+            invitation.invitee,
+            span(*lifetime_ms)
+        ));
+        let is_loopback =
+            |address: &String| address.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback());
+        if token.signers.iter().all(is_loopback) {
+            say(
+                "warning: it works only on this machine; for others, set `advertise` in duetd.toml, restart duetd, and invite again",
+            );
+        }
+
+        let program = if token.purpose == Purpose::Client { "duet" } else { "duetd" };
+        let command = format!("{program} join {token}");
+        let mut document = document(id, invitation, *now_ms);
+        document["token"] = token.to_string().into();
+        document["command"] = command.clone().into();
+        // A person would paste a command into a shell, which keeps it in its history and shows it to other users.
+        printer.answer(&document, || match io::stdout().is_terminal() {
+            true => format!("Run `{program} join` on the other machine, and paste this when it asks:\n\n{token}"),
+            false => command,
+        })
     }
-
-    let command = format!("{program} join {token}");
-    let mut document = document(id, invitation, all.now_ms);
-    document["token"] = token.to_string().into();
-    document["command"] = command.clone().into();
-    printer.answer(&document, || command)
 }
 
 fn list_invitations(Enrolments { mut invitations, now_ms, .. }: Enrolments, printer: Printer) -> Result<(), Failure> {

@@ -39,10 +39,7 @@ pub(super) async fn grant(client: &Client, args: args::Grant, printer: Printer) 
         });
         return close(client, name.transpose()?.as_ref(), args.closed, args.yes, printer).await;
     };
-    let grant = args.rights.grant(namespaces)?;
-    if grant.rights.is_empty() {
-        return Err(Failure::usage("name the permissions: --read, --write or --admin"));
-    }
+    let grant = args.rights.to_give(namespaces)?;
     client.admin().grant(to.clone(), grant.clone()).await?;
     let name = grant.namespaces.name();
     let realms = client.admin().rights(name.as_ref().map(NamespaceName::as_str)).await.unwrap_or_default();
@@ -73,6 +70,21 @@ fn grantee(user: Option<String>, role: Option<String>) -> Option<Grantee> {
 }
 
 impl Rights {
+    /// Returns whether the command line names a permission or keys.
+    pub(super) fn are_named(&self) -> bool {
+        let names_keys = self.prefix.is_some() || self.only.is_some() || !self.range.is_empty();
+        self.read || self.write || self.admin || names_keys
+    }
+
+    /// Returns a grant with at least one permission.
+    pub(super) fn to_give(&self, namespaces: Pattern) -> Result<Grant, Failure> {
+        let grant = self.grant(namespaces)?;
+        if grant.rights.is_empty() {
+            return Err(Failure::usage("name the permissions: --read, --write or --admin"));
+        }
+        Ok(grant)
+    }
+
     fn grant(&self, namespaces: Pattern) -> Result<Grant, Failure> {
         let bytes = |argument| self.escapes.bytes(argument);
         let range = match (&self.prefix, &self.only, &self.range[..]) {

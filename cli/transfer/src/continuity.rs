@@ -41,7 +41,9 @@ impl Access<'_> {
         let own = of(self.name).filter(|table| table.revision > 0 && !is_new);
         let mut table = own.or(self.table).cloned().unwrap_or_default();
         let must_close = self.closed && !table.closed && !of(None).is_some_and(|cluster| cluster.closed);
-        table.closed = (table.closed || must_close) && !WayInBug::RestoresOpen.is_planted();
+        // The table of an open cluster must not open the cluster that receives it.
+        let stays_closed = self.name.is_none() && of(None).is_some_and(|cluster| cluster.closed);
+        table.closed = (table.closed || must_close || stays_closed) && !WayInBug::RestoresOpen.is_planted();
         if own.is_some() {
             if self.table.is_some() {
                 say(format!("{whose} keeps its present users and roles"));

@@ -49,6 +49,8 @@ pub struct Report {
     pub problems: Vec<String>,
     /// Facts that an operator may want to know, but need not act on.
     pub notes: Vec<String>,
+    /// Whether clients without a grant can use the cluster.
+    pub open: bool,
     pub nodes: Vec<NodeRow>,
     pub namespaces: Vec<NamespaceRow>,
     pub zones: Vec<ZoneRow>,
@@ -57,6 +59,9 @@ pub struct Report {
     pub signers: Vec<NodeId>,
     /// The time at which the last complete snapshot began, in milliseconds since 1970.
     pub last_snapshot_ms: Option<u64>,
+    /// Whether the cluster has namespaces, but no recent snapshot of them.
+    #[serde(skip)]
+    pub lacks_snapshot: bool,
     /// The number of listed conflicts in each namespace that has some.
     pub conflicts: BTreeMap<String, u64>,
     /// The deferred writes of each namespace that accepts or lists some.
@@ -229,12 +234,14 @@ impl Report {
             healthy,
             problems,
             notes,
+            open: false,
             nodes,
             namespaces,
             zones: Vec::new(),
             redundancy: Redundancy::default(),
             signers: Vec::new(),
             last_snapshot_ms: None,
+            lacks_snapshot: false,
             conflicts: BTreeMap::new(),
             deferred: BTreeMap::new(),
             upgrade: None,
@@ -318,6 +325,19 @@ impl Report {
         )
     }
 
+    /// Returns the notes that even the summary shows.
+    fn first_notes(&self) -> Vec<String> {
+        let mut lines = self.redundancy.lines();
+        if self.lacks_snapshot {
+            lines
+                .push("there is no complete snapshot from the last 26 hours; see `duet snapshot save --help`".into());
+        }
+        if self.open {
+            lines.push("the cluster is open, so clients need no grant; see `duet grant --closed`".into());
+        }
+        lines
+    }
+
     /// Returns a summary that fits a screen, with the problems first.
     #[must_use]
     pub fn summary(&self) -> String {
@@ -352,7 +372,7 @@ impl Report {
             text += &eventual::render(rest);
         }
         text.push('\n');
-        self.redundancy.lines().iter().chain(&self.notes).for_each(|note| text += &format!("· {note}\n"));
+        self.first_notes().iter().chain(&self.notes).for_each(|note| text += &format!("· {note}\n"));
         if self.healthy {
             text += &format!("cluster {} is healthy\n", self.cluster);
         } else {

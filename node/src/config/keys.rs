@@ -219,6 +219,13 @@ pub(super) const KEYS: &[Key] = &[
         "TCP address of /healthz, /readyz and /metrics, which only this machine can reach; `off` disables them",
     ),
     key(
+        "local_clients",
+        Kind::Choice(&["all", "owner"]),
+        Default("all"),
+        "Users of this machine who may read /metrics and use the ports without TLS: all, or only root and the user of \
+         the daemon",
+    ),
+    key(
         "gossip",
         Kind::Choice(&["on", "off"]),
         Default("on"),
@@ -271,6 +278,13 @@ pub(super) const KEYS: &[Key] = &[
         Refused("1=a.example:7400,2=b.example:7400,3=c.example:7400"),
         "Nodes that form the new cluster as soon as all of them have started. Use the same list on every node. \
          On nodes that join later, leave out founders that were lost",
+    ),
+    key(
+        "new_cluster",
+        Kind::Choice(&["closed", "open"]),
+        Default("closed"),
+        "Whether clients of a new cluster need grants; `open` suits a cluster for tests. Use the same word on all founders. \
+         It has no effect on a cluster that exists",
     ),
     key(
         "expect",
@@ -356,7 +370,8 @@ pub(super) const KEYS: &[Key] = &[
         "api.clients",
         Kind::Path,
         Absent("api-clients.pem"),
-        "PEM file with the authorities of the clients' certificates, whose common names are then the users",
+        "PEM file with authorities, from which every client then needs a certificate. Its common name is the user. If not \
+         set, a client may show a certificate of the cluster",
     ),
     key("api.admins", Kind::Users, Absent("ops"), "Users of the cluster who have the role admin in this API"),
     key(

@@ -27,6 +27,7 @@ use std::{
 };
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use duet_front::{LocalClients, WebClients};
 use duet_proto::{ClusterName, Mode, NamespaceName, NodeId, Role, Site, Zone};
 
 pub use self::{
@@ -34,7 +35,10 @@ pub use self::{
     fault::{ConfigError, Fault, Origin, Place},
 };
 use self::{keys::KEYS, layers::Layers, values::Value};
-use crate::ApiUsers;
+use crate::{
+    ApiUsers,
+    signer::{address_of, host_of},
+};
 
 /// A shorter certificate could expire before the HTTP API has read its successor.
 pub(crate) const SHORTEST_LIFETIME_S: u64 = 30;
@@ -58,12 +62,16 @@ pub struct Resolved {
     pub needs_store: bool,
     /// The address of `/healthz`, `/readyz` and `/metrics`.
     pub http: Option<SocketAddr>,
+    /// The users of this machine who may use the ports without TLS.
+    pub local_clients: LocalClients,
     /// The files with its certificates. The simulation has its own certificates.
     pub tls: TlsFiles,
     /// The renewal of certificates.
     pub renewal: Renewal,
     /// The nodes that found the cluster, with their addresses.
     pub founders: BTreeMap<NodeId, String>,
+    /// Whether the cluster begins open, if this node founds it.
+    pub founds_open: bool,
     /// The settings of etcd's API, if the node serves it.
     pub etcd: Option<duet_front::Settings>,
     /// The settings of the console, if the node serves it.
@@ -180,7 +188,19 @@ pub struct Timing {
 }
 
 impl Resolved {
-    /// Returns the defaults for a node in a simulation or a test: without HTTP, files and gossip.
+    /// Returns the URL at which clients reach the HTTP API, if the node serves it.
+    pub(crate) fn api_url(&self) -> Option<String> {
+        let api = self.api.as_ref()?;
+        let address = api.listeners.first()?.address;
+        if api.tls.is_none() {
+            return Some(format!("http://{address}"));
+        }
+        // The certificate of a node has the advertised host and the loopback addresses.
+        let host = if address.ip().is_loopback() { &address.ip().to_string() } else { host_of(&self.advertise) };
+        Some(format!("https://{}", address_of(host, address.port())))
+    }
+
+    /// Returns the defaults for a node in a simulation or a test: without HTTP, files and gossip, and in an open cluster.
     #[must_use]
     pub fn in_memory(
         node: NodeId,
@@ -201,7 +221,9 @@ impl Resolved {
             needs_store: false,
             tls: TlsFiles::default(),
             renewal: read.renewal(),
+            local_clients: read.local_clients(),
             founders,
+            founds_open: true,
             etcd: None,
             web: None,
             api: None,
@@ -351,7 +373,9 @@ impl Reader<'_> {
                 revoked: self.0.get("tls.revoked").map(|_| path("tls.revoked")).transpose()?,
                 origin: self.0.get("tls.cert").map(|(_, origin)| origin.to_string()).unwrap_or_default(),
             },
+            local_clients: self.local_clients(),
             founders,
+            founds_open: self.text("new_cluster")? == "open",
             expect: self.expect(),
             limits: self.limits(),
             disk: self.disk(),
@@ -426,9 +450,23 @@ impl Reader<'_> {
 
     /// Returns the files of a certificate, of its key, and of the clients' authorities.
     fn front_tls(&self, base: &Path, keys: [&'static str; 3]) -> Result<Option<duet_front::TlsFiles>, Fault> {
-        let [cert, key, clients] = keys.map(|key| self.file(base, key));
-        let clients = clients?;
+        let [cert, key, required] = keys.map(|key| self.file(base, key));
+        let clients = WebClients {
+            required: required?,
+            // A browser would ask its user to choose a certificate, and etcd asks for one only if it is required.
+            is_optional: keys[0] == "api.cert",
+            cluster: self.cluster()?,
+            cluster_authorities: base.join(self.text("tls.ca")?),
+        };
         Ok(cert?.zip(key?).map(|(cert, key)| duet_front::TlsFiles { cert, key, clients }))
+    }
+
+    fn local_clients(&self) -> LocalClients {
+        if self.text("local_clients").is_ok_and(|word| word == "owner") {
+            LocalClients::Owner
+        } else {
+            LocalClients::All
+        }
     }
 
     fn api_users(&self) -> ApiUsers {
@@ -454,6 +492,7 @@ impl Reader<'_> {
             protocols: duet_http::PROTOCOLS,
             listeners: vec![duet_front::Listener { address: *address, namespace: None }],
             tls: self.front_tls(base, tls)?,
+            local_clients: self.local_clients(),
             access: duet_front::Access::default(),
             passwords: None,
             host: String::new(),
@@ -477,6 +516,7 @@ impl Reader<'_> {
             protocols: duet_etcd::PROTOCOLS,
             listeners: listeners.iter().map(listener).collect(),
             tls: self.front_tls(base, ["etcd.cert", "etcd.key", "etcd.clients"])?,
+            local_clients: self.local_clients(),
             access: duet_front::Access {
                 hosts: names("etcd.hosts"),
                 users: names("etcd.users"),

@@ -312,7 +312,7 @@ fn settings_for_etcd_clients_are_checked_together() {
     let file =
         format!("{FILE}[etcd]\ncert = \"web.pem\"\nkey = \"web.key\"\nlisteners = {{ \"0.0.0.0:1\" = \"a\" }}\n");
     let tls = resolve(&file, &[]).unwrap().etcd.unwrap().tls.unwrap();
-    assert_eq!((&*tls.cert, tls.clients), (Path::new("/etc/duet/web.pem"), None));
+    assert_eq!((&*tls.cert, tls.clients.required), (Path::new("/etc/duet/web.pem"), None));
     for (args, why) in [
         (&["--etcd-listeners", "127.0.0.1:0=a"][..], "port 0 is not allowed"),
         (&["--etcd-listeners", "127.0.0.1:1=a,127.0.0.1:1=b"], "is listed twice"),

@@ -392,8 +392,12 @@ impl Gate {
         error: Error,
     ) -> Error {
         self.note(requester, namespace, error.code(), || {
-            let mut event =
-                AuditEvent { detail: Some(error.to_string()), ..self.event(requester, namespace, action) };
+            let detail = match &error {
+                // The advice in the message is for the client.
+                Error::Denied(denial) => format!("permission denied: {denial}"),
+                error => error.to_string(),
+            };
+            let mut event = AuditEvent { detail: Some(detail), ..self.event(requester, namespace, action) };
             if let Error::Denied(denial) = &error
                 && let Missing::Keys(_, range) = &denial.missing
             {

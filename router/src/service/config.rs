@@ -34,6 +34,8 @@ pub struct Config {
     /// on every node. A node that is not in the list joins the cluster and needs an id from the
     /// catalog (`AddNode`).
     pub founders: Vec<Founder>,
+    /// Whether the cluster begins open, if this node is the founder that writes the catalog.
+    pub founds_open: bool,
     /// The place of this node.
     pub site: Site,
     /// The time of silence after which the replicas of a node are replaced.

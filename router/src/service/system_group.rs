@@ -48,13 +48,19 @@ pub(super) async fn register(router: &RouterState, founders: &Founders) -> Error
     let start = router.config.started();
     let founders: Vec<_> = founders.keys().copied().collect();
     loop {
-        let done = match router.catalog.refresh(Instant::now() + PLAN_TIMEOUT).await {
-            Ok(()) if let Some(why) = plan::level::refuse_copy(&router.view(), me, router.config.process) => {
+        let refreshed = router.catalog.refresh(Instant::now() + PLAN_TIMEOUT).await;
+        let view = router.view();
+        let done = match refreshed {
+            Ok(()) if let Some(why) = plan::level::refuse_copy(&view, me, router.config.process) => {
                 return refuse(router, why).await;
             }
-            Ok(()) => match plan::register(&router.view(), me, &start, &founders) {
+            Ok(()) => match plan::register(&view, me, &start, &founders) {
                 Registration::Done => break,
-                Registration::Due(plan) => audit::execute(router, &plan, Instant::now() + PLAN_TIMEOUT).await,
+                Registration::Due(plan) => {
+                    let plan =
+                        if router.config.founds_open { plan } else { plan::teams::close_new_cluster(plan, &view) };
+                    audit::execute(router, &plan, Instant::now() + PLAN_TIMEOUT).await
+                }
                 Registration::Refused(why) => return refuse(router, why).await,
                 Registration::Unknown => Ok(false),
             },

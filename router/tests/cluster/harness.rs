@@ -148,6 +148,7 @@ impl Cluster {
             start: start.clone(),
             address: address(id),
             founders: self.founders.clone(),
+            founds_open: true,
             site: Default::default(),
             dead_after: Duration::from_secs(1800),
             value_max: limits::VALUE_DEFAULT,

@@ -372,6 +372,8 @@ impl Cluster {
             command.env_remove(name);
         }
         command.env("DUETD_FAILPOINT", format!("@{}", folder.join("failpoint").display()));
+        // Most tests use clients without grants. `tests/setup/access.rs` tests the default.
+        command.env("DUETD_NEW_CLUSTER", "open");
         // A `Direct` connection is not renewed like those of clients, so it must be allowed to
         // last.
         command.env("DUETD_TIMING_CONNECTION_AGE_S", "3600").envs(variables.iter().copied());
@@ -543,7 +545,7 @@ impl Cluster {
                 let host = process.http.ip();
                 let port = process.http.port();
                 let script = format!(
-                    "exec 3<>/dev/tcp/{host}/{port}; printf 'GET {path} HTTP/1.1\\r\\nHost: x\\r\\nConnection: \
+                    "exec 3<>/dev/tcp/{host}/{port}; printf 'GET {path} HTTP/1.1\\r\\nHost: localhost\\r\\nConnection: \
                      close\\r\\n\\r\\n' >&3; cat <&3"
                 );
                 let asked = Command::new("ip").args(["netns", "exec", namespace, "bash", "-c", &script]).output()?;
@@ -552,7 +554,7 @@ impl Cluster {
             None => {
                 let mut stream = TcpStream::connect_timeout(&process.http, Duration::from_secs(1))?;
                 stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-                write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")?;
+                write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
                 stream.read_to_string(&mut answer)?;
             }
         }

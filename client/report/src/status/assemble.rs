@@ -7,6 +7,9 @@ use duet_proto::{NodeId, NodeReport, Problem, ProblemKind, QuorumHealth, Topolog
 use super::Report;
 use crate::{Reports, collect::newest, statuses};
 
+/// The age up to which a snapshot is recent, as for the alert `DuetSnapshotOld`. A daily one has two hours to spare.
+const SNAPSHOT_AGE: Duration = Duration::from_secs(26 * 3600);
+
 /// Compares the reports of all nodes. `now` counts from 1970.
 pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) -> Report {
     let statuses = statuses(reports);
@@ -20,6 +23,7 @@ pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) ->
     cluster.add_nodes(nodes);
     cluster.add_redundancy(nodes, newest(reports).map_or(&[], |report| &report.wanted_members));
     cluster.add_renewals(reports);
+    cluster.open = newest(reports).is_some_and(|report| report.is_open);
     cluster.add_conflicts(answered().flat_map(|report| report.conflicts.clone()));
 
     let usage = parts(reports, |report| Ok(report.usage.clone()));
@@ -39,6 +43,9 @@ pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) ->
     cluster.add_problems(held_back.map(|(name, why)| format!("{name} serves no clients: {why}")));
 
     cluster.last_snapshot_ms = answered().filter_map(|report| report.last_snapshot_ms).max();
+    let is_recent = |time_ms| now.saturating_sub(Duration::from_millis(time_ms)) <= SNAPSHOT_AGE;
+    let has_data = topology.namespaces.iter().any(|info| !info.name.is_system());
+    cluster.lacks_snapshot = has_data && answered().next().is_some() && !cluster.last_snapshot_ms.is_some_and(is_recent);
     if let Some(time_ms) = cluster.last_snapshot_ms {
         let age = span((now.as_millis() as u64).saturating_sub(time_ms));
         cluster.notes.push(format!("the last complete snapshot is {age} old"));

@@ -30,8 +30,7 @@ pub(super) fn render(report: &Report) -> String {
         String::from_iter(all.iter().take(most).map(|line| wrap(mark, line))) + &rest(all.len(), most, noun)
     };
     let problems = lines("✗", &problems, PROBLEMS, "problem");
-    let notes =
-        lines("·", &report.redundancy.lines(), usize::MAX, "note") + &lines("·", &report.notes, NOTES, "note");
+    let notes = lines("·", &report.first_notes(), usize::MAX, "note") + &lines("·", &report.notes, NOTES, "note");
     format!(
         "cluster {} {verdict}\n{problems}{notes}\n{}\n{}\nFor everything: duet status --all",
         report.cluster,

@@ -209,7 +209,10 @@ async fn a_refusal_names_the_right_and_tells_no_secret() {
     let app = node.client("app");
     let why = async |namespace, op| enter(&app, namespace, &op).await.unwrap_err().to_string();
     let denied = |right: &str, namespace: &str| {
-        format!("permission denied: user \"app\" lacks the permission to {right} in namespace {namespace}")
+        format!(
+            "permission denied: user \"app\" lacks the permission to {right} in namespace {namespace}; \
+             an administrator can allow it with: duet grant {namespace} --to app --write"
+        )
     };
     assert_eq!(why("a.one", put("b")).await, denied("write the key \"b\"", "a.one"));
     assert_eq!(why("b.one", put("a")).await, denied("write the key \"a\"", "b.one"));

@@ -22,7 +22,7 @@ async fn one_server_grows_to_three_under_load_and_is_replaced() -> Result<()> {
     let token = command.rsplit(' ').next().context("no token")?;
 
     let shop = Machine::new()?;
-    shop.run(&(a.run("duet client invite shop")? + " --dir service"))?;
+    shop.run(&(a.run("duet client invite shop --grant '*' --read --write")? + " --dir service"))?;
     a.run("duet ns create orders; duet ns create carts --mode eventual")?;
     let client = shop.service().await?;
     let loads = [(client.namespace("orders")?, Ledger::new()), (client.namespace("carts")?, Ledger::new())];
@@ -36,8 +36,8 @@ async fn one_server_grows_to_three_under_load_and_is_replaced() -> Result<()> {
     b.fails(&command, "no answer on UDP port 7400")?;
     link.heal()?;
 
-    b.set_up(&second.replace("TOKEN", token))?;
-    c.set_up(&third.replace("TOKEN", token))?;
+    b.set_up(&format!("echo {token} | {second}"))?;
+    c.set_up(&format!("echo {token} | {third}"))?;
     ensure!(b.run(&command)?.contains("already node 2"));
     ensure!(b.await_redundancy(3)?["signers"] == serde_json::json!([1, 2, 3]));
     b.run("duet ns set-copies carts 2; duet balance --wait")?;

@@ -80,7 +80,7 @@ fn a_restored_cluster_knows_its_clients_and_refuses_the_revoked_ones() -> Result
     server.set_up("duetd init $LOOPBACK")?;
     let laptop = Machine::new()?;
     for name in ["ada", "lost"] {
-        let join = server.run(&format!("duet client invite {name}"))?;
+        let join = server.run(&format!("duet client invite {name} --grant '*' --read"))?;
         laptop.run(&format!("{join} --name {name}"))?;
     }
     server.run("duet ns create orders; duet put orders 1 tea; duet client revoke lost; duet snapshot save saved")?;
@@ -101,7 +101,7 @@ fn a_revoked_key_loses_the_http_api() -> Result<()> {
     server.set_up(
         r#"duetd init $LOOPBACK --api-listen $API; sed -i '/^.api.$/a clients = "pki/ca.pem"' node/duetd.toml"#,
     )?;
-    server.run("duet client invite shop | duet join - --dir shop; duet ns create orders")?;
+    server.run("duet ns create orders; duet client invite shop --grant orders --read | duet join - --dir shop")?;
 
     let watch_ended_with = server.run(&format!(
         "{CURL}/ns/orders/watch --max-time 60 >events &

@@ -1,5 +1,6 @@
 //! `duetd init`, `duetd join`, invitations, and certificates that renew themselves.
 
+mod access;
 mod growth;
 mod invitations;
 mod renewal;
@@ -21,8 +22,8 @@ use tempfile::TempDir;
 struct Machine {
     home: TempDir,
     network: Option<String>,
-    /// For `$LOOPBACK` and `$API`.
-    ports: [Port; 2],
+    /// For `$LOOPBACK`, `$API` and `$SPARE`.
+    ports: [Port; 3],
     daemon: Option<Child>,
 }
 
@@ -32,7 +33,7 @@ impl Machine {
     }
 
     fn on(host: &Host) -> Result<Machine> {
-        let ports = [Port::claim()?, Port::claim()?];
+        let ports = [Port::claim()?, Port::claim()?, Port::claim()?];
         Ok(Machine { home: TempDir::new()?, network: host.namespace.clone(), ports, daemon: None })
     }
 
@@ -56,6 +57,7 @@ impl Machine {
         shell.env("HOME", self.home.path()).env("DUETD_DIR", self.path("node")).env("DUET_TIMEOUT", "30s");
         shell.env("LOOPBACK", format!("--listen {} --http off", self.address()));
         shell.env("API", format!("127.0.0.1:{}", self.ports[1].number()));
+        shell.env("SPARE", format!("127.0.0.1:{}", self.ports[2].number()));
         Ok(shell)
     }
 

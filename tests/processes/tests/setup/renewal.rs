@@ -23,7 +23,7 @@ async fn no_request_fails_and_the_cluster_returns_after_all_certificates_have_ex
     ensure!(a.await_redundancy(3)?["signers"] == json!([1, 2]) && !c.path("node/pki/ca.key").exists());
 
     a.run("duet ns create orders; duet ns create carts --mode eventual")?;
-    c.run(&(a.run("duet client invite shop")? + " --dir service"))?;
+    c.run(&(a.run("duet client invite shop --grant '*' --read --write")? + " --dir service"))?;
     let first = fs::read(c.path("service/client.pem"))?;
     let client = c.service().await?;
     let namespaces = [client.namespace("orders")?, client.namespace("carts")?];
@@ -111,7 +111,8 @@ fn signers_move_to_a_new_authority() -> Result<()> {
     let [mut a, mut b] = [Machine::new()?, Machine::new()?];
     a.set_up("duetd init $LOOPBACK")?;
     b.set_up(&(a.run("duet node invite --no-signer")? + " $LOOPBACK"))?;
-    a.run("duet client invite shop | duet join - --dir service; duet ns create orders; duet put orders 1 tea")?;
+    a.run("duet ns create orders; duet put orders 1 tea")?;
+    a.run("duet client invite shop --grant orders --read | duet join --dir service")?;
     let read = |folder: &str| {
         format!(
             "duet get orders 1 --timeout 2s --cacert both.pem --cert {folder}/client.pem --key {folder}/client.key"
