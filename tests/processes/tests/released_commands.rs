@@ -183,7 +183,7 @@ fn coordinate(duet: &mut Released) -> Result<()> {
 
 fn change_settings(duet: &mut Released) -> Result<()> {
     // All settings are changed before the first one is read, so no setter may undo another one.
-    duet.run("ns set-history orders 1000rev")?;
+    duet.run("ns set-history orders 1000")?;
     duet.run("ns quota orders --disk 1GiB")?;
     duet.run("ns quota orders --bytes 1MiB --keys 500 --requests 9000 --watches 20")?;
     duet.run("ns record orders writes --when-full refuse")?;
@@ -200,7 +200,7 @@ fn change_settings(duet: &mut Released) -> Result<()> {
     duet.run("put orders price 5")?;
     let later = duet.json("get orders price --details")?["revision"].take();
     duet.prints(&format!("get orders price --at {earlier}"), "4\n")?;
-    duet.run(&format!("ns compact orders {later} --yes"))?;
+    duet.run(&format!("ns compact orders {later}"))?;
     duet.awaits_exit(&format!("get orders price --at {earlier}"), 1, json!({"error": {"code": "compacted"}}))?;
 
     // A new namespace begins with the default quota.
@@ -221,7 +221,7 @@ fn change_settings(duet: &mut Released) -> Result<()> {
     duet.answers("ns record team.a", json!({"recording": {"requests": "off"}}))?;
     duet.run("ns quota team.a --keys off --disk off")?;
     duet.awaits("ns quota team.a", json!({"quota": {"keys": null, "disk": null}}))?;
-    duet.run("ns set-history team.a off --yes")?;
+    duet.run("ns set-history team.a off")?;
     duet.answers("ns set-history team.a", json!({"history": null}))?;
 
     // While moves are held, the automatic namespace stays on its nodes.
