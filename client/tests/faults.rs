@@ -6,7 +6,11 @@ use std::{
 };
 
 use duet_client::{ClientError, Options, limits};
-use duet_proto::{ClusterName, Epoch, Error, Meta, Mode, NodeId, Op, Outcome, Role};
+use duet_proto::{
+    Admin, Class, ClusterName, Epoch, Error, LeaseId, Meta, Mode, NodeId, Op, Outcome, Role,
+    snapshot::SnapshotRequest,
+};
+use duet_routing::Routed;
 use duet_transport::{CertificateAuthority, Identity, Tls, Validity, sim::Link};
 use futures::future::join_all;
 use tokio::time::Instant;
@@ -25,16 +29,68 @@ async fn without_a_quorum_everyone_is_asked_once_and_the_answer_is_quick() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_no_quorum_the_others_get_a_grace() {
-    let mut fake = Fake::new(3, |node, _| if node == 1 { fails(no_quorum()) } else { Act::Silence });
+async fn the_slow_answer_of_the_majority_beats_the_quick_refusal_of_the_minority() {
+    let slow = |act| match act {
+        Act::Answer(answer) => Act::Late(Duration::from_secs(3), answer),
+        other => other,
+    };
+    // The cut-off node is asked first, or only when the leader is slow.
+    for cut_off in [1, 2] {
+        let mut healthy = usual();
+        let mut fake = Fake::new(
+            3,
+            move |node, request| if node == cut_off { fails(no_quorum()) } else { slow(healthy(node, request)) },
+        );
+        fake.orders().await.put("k", "v").await.unwrap();
+        fake.orders().await.get("k").await.unwrap();
+        fake.orders().await.exactly_once(false).put("k", "v").await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_distant_majority_has_time_for_its_handshake() {
+    let mut fake = Fake::new(3, |node, _| if node == 1 { fails(no_quorum()) } else { written(1) });
     let orders = fake.orders().await;
+    let delay = Duration::from_millis(100)..Duration::from_millis(100);
+    fake.net.set_default(Link { delay, ..Link::default() });
+    orders.put("k", "v").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_members_do_not_delay_a_refusal_until_the_deadline() {
+    let mut fake = Fake::new(3, |_, _| fails(no_quorum()));
+    let client = fake.client().await;
+    client.status().await.unwrap();
+    fake.net.crash(ip(2));
+    fake.net.crash(ip(3));
+    let orders = client.namespace("orders").unwrap().timeout(Duration::from_secs(60));
     let start = Instant::now();
     assert_eq!(cluster(orders.get("k").await), no_quorum());
-    assert!(start.elapsed() < Duration::from_millis(600), "{:?}", start.elapsed());
-    let write = cluster(orders.put("k", "v").await);
-    assert!(matches!(write, Error::OutcomeUnknown { .. }), "those who are silent may have done it: {write}");
-    fake.script(|node, _| if node == 1 { fails(no_quorum()) } else { written(1) });
-    orders.put("k", "v").await.unwrap();
+    assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unanswered_step_of_a_restore_is_unknown_if_it_has_an_effect() {
+    let mut fake = Fake::new(1, usual());
+    let admin = fake.client().await.admin().timeout(Duration::from_secs(1));
+    fake.net.crash(ip(1));
+    for (step, class) in [(SnapshotRequest::NoteSaved(1), Class::Unknown), (SnapshotRequest::Describe, Class::Retry)]
+    {
+        let answer = admin.routing().run_repeatable(None, Admin::Snapshot(step.into())).await;
+        assert_eq!(answer.err().map(|error| error.class()), Some(class));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_verdict_on_a_numbered_write_holds_for_its_unanswered_copy() {
+    let lease = LeaseId(1);
+    for verdict in
+        [Error::wrong_type(&"k".into(), None), Error::Aborted { reason: 1 }, Error::LeaseNotFound { lease }]
+    {
+        let answer = verdict.clone();
+        let mut fake = Fake::new(3, move |node, _| if node == 1 { Act::Silence } else { fails(answer.clone()) });
+        assert_eq!(cluster(fake.orders().await.put("k", "v").await), verdict);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -55,7 +111,7 @@ async fn once_the_dead_are_suspect_a_write_without_a_quorum_is_certain() {
     for _ in 0..3 {
         let start = Instant::now();
         assert_eq!(cluster(orders.put("k", "v").await), no_quorum());
-        assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
+        assert!(start.elapsed() < Duration::from_millis(2500), "{:?}", start.elapsed());
     }
 }
 

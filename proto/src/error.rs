@@ -353,7 +353,7 @@ pub enum Error {
         found: Option<Kind>,
     },
     /// The client lacks a right. This and the next two exist from protocol version 3 on.
-    #[error("permission denied: {0}")]
+    #[error("permission denied: {0}; {advice}", advice = .0.advice())]
     Denied(Box<Denial>),
     /// The request would exceed a quota of its namespace.
     #[error("namespace {namespace} would exceed its quota of {quota}")]
@@ -466,6 +466,54 @@ impl Error {
             | E::Malformed { .. } => Class::Caller,
             E::DiskFull { .. } | E::Corrupt { .. } | E::Internal { .. } | E::NeedsUpgrade { .. } => Class::Fatal,
             E::OutcomeUnknown { .. } | E::NotEnoughCopies { .. } => Class::Unknown,
+        }
+    }
+
+    /// Returns whether the error is the result of running a write on the data. A strong namespace remembers such a result, and
+    /// gives it to every copy of a write with a [`WriteId`](crate::WriteId).
+    #[must_use]
+    pub fn is_verdict(&self) -> bool {
+        use Error as E;
+        // Without a wildcard, each new error needs a decision.
+        match self {
+            E::CompareFailed { .. }
+            | E::WrongType { .. }
+            | E::Aborted { .. }
+            | E::LeaseNotFound { .. }
+            | E::LeaseExists { .. } => true,
+            // Each node has its own limit for values.
+            E::TooLarge { what, .. } => *what != Resource::Value,
+            E::NoQuorum { .. }
+            | E::OutcomeUnknown { .. }
+            | E::NamespaceNotFound { .. }
+            | E::NamespaceExists { .. }
+            | E::NodeNotFound { .. }
+            | E::NotHere { .. }
+            | E::EpochChanged { .. }
+            | E::Changing { .. }
+            | E::Unsupported { .. }
+            | E::InvalidName(_)
+            | E::InvalidRequest { .. }
+            | E::Unauthorized { .. }
+            | E::SessionExpired { .. }
+            | E::ClockSkew(_)
+            | E::NotEnoughCopies { .. }
+            | E::TokenNotCovered { .. }
+            | E::DiskFull { .. }
+            | E::Overloaded { .. }
+            | E::TimedOut { .. }
+            | E::Unavailable { .. }
+            | E::Version { .. }
+            | E::Malformed { .. }
+            | E::Corrupt { .. }
+            | E::Internal { .. }
+            | E::NeedsUpgrade { .. }
+            | E::Late { .. }
+            | E::Compacted { .. }
+            | E::Denied(_)
+            | E::QuotaExceeded { .. }
+            | E::Rights(_)
+            | E::SessionRewound { .. } => false,
         }
     }
 

@@ -1,6 +1,8 @@
 // Calls of the JavaScript package with nodes and proxies that hang, refuse, or lose answers.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:net";
 import { describe, test } from "node:test";
 
 import { Client } from "../../client/javascript/src/index.js";
@@ -240,5 +242,37 @@ describe("writes with an unknown outcome", { concurrency: true }, () => {
 
     const [{ method, headers }] = writes;
     assert.deepEqual([method, headers["duet-session"], headers["duet-before-ms"]], ["PUT", undefined, undefined]);
+  });
+});
+
+describe("outcomes", () => {
+  for (const [fault, onConnection] of [
+    ["closes", (socket) => socket.destroy()],
+    ["hangs", (socket) => socket.resume().on("error", () => {}).unref()],
+  ]) {
+    test(`a write goes to the second address if the first one ${fault} before the handshake`, async (t) => {
+      const balancer = createServer(onConnection);
+      await once(balancer.listen(0, "127.0.0.1"), "listening");
+      t.after(() => balancer.close());
+      const node = await mock(t, eventual((request) => request.answer()));
+
+      // The first address works until the client knows that the namespace is eventual.
+      const first = `https://127.0.0.1:${balancer.address().port}`;
+      let isDown = false;
+      const via = (url, options) => fetch(isDown ? url : url.replace(first, node.url), options);
+      const carts = new Client([first, node.url], { fetch: via }).namespace("carts");
+      await carts.put("k", "1");
+
+      isDown = true;
+      await carts.put("k", "2");
+      assert.equal(node.requests.at(-1).body, "2");
+    });
+  }
+
+  test("a verdict covers the lost copy of a numbered write", async (t) => {
+    for (const [code, expected] of [["wrong_type", "wrong_type"], ["permission_denied", "outcome_unknown"]]) {
+      const node = await mock(t, (request, count) => (count === 1 ? request.response.destroy() : request.refuse(code, "caller")));
+      await assert.rejects(new Client(node.url, PATIENT).namespace("stock").put("k", "v"), { code: expected });
+    }
   });
 });

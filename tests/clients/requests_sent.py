@@ -288,6 +288,14 @@ class Sessions(MockTest):
         self.node.script = [Exchange.drop, lambda it: it.refuse("session_expired")]
         self.data.put("k", "v")
 
+    def test_a_verdict_covers_the_lost_copy_of_a_numbered_write(self):
+        self.node.is_eventual = False
+        for code, expected in [("wrong_type", "wrong_type"), ("permission_denied", "outcome_unknown")]:
+            self.node.script = [Exchange.drop, lambda it, code=code: it.refuse(code, "caller")]
+            with self.assertRaises(DuetError) as raised:
+                self.connect().namespace("data").put("k", "v")
+            self.assertEqual(raised.exception.code, expected)
+
     def test_a_long_session_fits_through_a_proxy(self):
         tokens = {f"{number:0100}" for number in range(200)}
         self.node.usual = lambda it: it.answer(duet_session=f"joined-{len(self.node.requests)}")

@@ -17,6 +17,8 @@ const LONGEST_ATTEMPT = 60_000;
 const SHORTEST_ATTEMPT = 500;
 /** The time in which a node must stamp a small write. Each kB adds a millisecond. */
 const STAMP_WINDOW = 1000;
+/** The results of running a write on the data. A strong namespace gives them to every copy of a numbered write. */
+const VERDICTS = ["compare_failed", "wrong_type", "aborted", "lease_not_found", "lease_exists"];
 
 /** One request with all its attempts. */
 export class Call {
@@ -323,8 +325,8 @@ export class Call {
     if (this.#refusal) this.#transport.addresses.prefer(this.#request.path, this.#refusal.node);
     if (error.code !== "timed_out" && isSilence(error)) this.#route?.giveUp();
 
-    // A failed comparison is remembered, so it is the answer to every copy.
-    if (this.#mayHaveRun && error.code !== "compare_failed") {
+    const coversAllCopies = this.#position !== null && VERDICTS.includes(error.code);
+    if (this.#mayHaveRun && !coversAllCopies) {
       return new DuetError("outcome_unknown", "unknown", `the write may have run: ${error.message}`);
     }
     return this.#refusal && isSilence(error) ? this.#refusal.error : withoutEffect(error);

@@ -1,5 +1,6 @@
 // One HTTP request to one address.
 
+import { Departure } from "./departure.js";
 import { bytes, encodeQuery, span, text } from "./encoding.js";
 import { DuetError, problem } from "./error.js";
 import { EXPIRED, until } from "./waiting.js";
@@ -36,6 +37,7 @@ export async function exchange(fetch, address, request, time) {
   for (const [name, value] of Object.entries(request.headers ?? {})) if (value) headers.set(name, value);
 
   const connection = new AbortController();
+  const departure = new Departure(url);
   const sentAt = performance.now();
   const receive = async () => {
     // With `redirect: "error"`, Node.js 20 and 22 lose the signal in a garbage collection.
@@ -53,17 +55,27 @@ export async function exchange(fetch, address, request, time) {
   } catch (error) {
     connection.abort();
     signal?.throwIfAborted();
-    return { error: unreachable(address, error) };
+    return { error: unreachable(address, error, departure) };
+  } finally {
+    departure.end();
   }
 }
 
 /**
  * @param {string} address
  * @param {any} error
+ * @param {Departure} departure
  */
-function unreachable(address, error) {
-  // Only Node.js tells that the request was not sent.
-  const { syscall, code, message } = error.cause ?? error;
-  const isUnsent = syscall === "connect" || syscall === "getaddrinfo" || /ECONNREFUSED|CONNECT_TIMEOUT|CERT|SIGNATURE/.test(code);
-  return new DuetError("unreachable", isUnsent ? "retry" : "unknown", `${address}: ${message || code}`);
+function unreachable(address, error, departure) {
+  // A host name with several addresses has an error for each one.
+  const cause = error.cause ?? error;
+  const isUnsent = departure.isUnsent || (cause.errors ?? [cause]).every(precedesSending);
+  return new DuetError("unreachable", isUnsent ? "retry" : "unknown", `${address}: ${cause.message || cause.code}`);
 }
+
+/**
+ * Returns whether an error of Node.js can only occur before a request is sent. A browser tells no cause.
+ * @param {any} error
+ */
+const precedesSending = ({ syscall, code }) =>
+  syscall === "connect" || syscall === "getaddrinfo" || /ECONNREFUSED|CONNECT_TIMEOUT|CERT|SIGNATURE/.test(code);

@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::{Admin, Class, Error, Freshness, NamespaceName, NodeId, Request, RequestOptions};
+use duet_proto::{
+    Admin, Class, Error, Freshness, NamespaceName, NodeId, Request, RequestOptions, recovery::RecoveryRequest,
+    snapshot::SnapshotRequest,
+};
 
 use crate::{ClientError, Cluster, NodeAnswer, deadline, run::RequestPolicy};
 
@@ -64,12 +67,13 @@ impl AdminHandle {
         Ok(answer)
     }
 
-    /// Runs a request that is safe to repeat, on one node or on any.
+    /// Runs a request that is safe to repeat, on one node or on any. If it has an effect, silence ends it with `OutcomeUnknown`.
     ///
     /// # Errors
     /// [`ClientError`].
     pub async fn run_repeatable(&self, only_node: Option<NodeId>, request: Admin) -> Result<NodeAnswer, ClientError> {
-        self.cluster.run(RequestPolicy { only_node, ..self.policy() }, request.into()).await
+        let policy = RequestPolicy { only_node, write: has_effect(&request), ..self.policy() };
+        self.cluster.run(policy, request.into()).await
     }
 
     /// Reads the catalog, or without a quorum the view of one node. After one such read, the next ones do not wait for a quorum.
@@ -122,5 +126,15 @@ impl AdminHandle {
 
     fn policy(&self) -> RequestPolicy<'static> {
         self.cluster.policy(deadline(self.timeout), self.timeout)
+    }
+}
+
+/// Returns whether a request changes something that users can see. The data of a restore stays hidden until it is published.
+fn has_effect(request: &Admin) -> bool {
+    use SnapshotRequest::{NoteSaved, Publish, RestoreSettings};
+    match request {
+        Admin::Snapshot(step) => matches!(**step, NoteSaved(_) | Publish(_) | RestoreSettings { .. }),
+        Admin::Recovery(step) => !matches!(**step, RecoveryRequest::Survey),
+        _ => request.is_write(),
     }
 }

@@ -30,6 +30,7 @@ mod options;
 mod past;
 mod plan;
 mod pool;
+mod quorum_search;
 mod released;
 mod renewal;
 mod retry;

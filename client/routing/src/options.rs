@@ -24,7 +24,8 @@ pub struct Options {
     pub dial_patience: Duration,
     /// The time after which another member is asked as well, if that is safe. Default 400 ms.
     pub patience: Duration,
-    /// The time for asking the other members after one has answered `NoQuorum`. Default 250 ms.
+    /// The least time for asking the other members after one has answered `NoQuorum`. A member that shows a sign of life gets
+    /// the whole `timeout`. Default 250 ms.
     pub no_quorum_grace: Duration,
     /// The time for which `Client::status` waits for a node. Default 1 s.
     pub status_patience: Duration,

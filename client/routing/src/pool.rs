@@ -67,6 +67,9 @@ struct TargetState {
     connection: ConnectionState,
     /// The task that opens a connection. If its runtime ends, it has no result.
     connect_task: Option<AbortHandle>,
+    /// When that task began.
+    dialled_at: Option<Instant>,
+    /// Set after a failure, until the next success.
     trouble_until: Option<Instant>,
 }
 
@@ -157,6 +160,11 @@ impl Pool {
         self.local.as_ref().is_some_and(|(own, local)| *own != node && !local.hears(node))
     }
 
+    /// Returns when the present attempt to connect began, unless the target has failed before.
+    pub(crate) fn first_dial(&self, target: Target) -> Option<Instant> {
+        self.with(|targets| targets.get(&target).filter(|state| state.trouble_until.is_none())?.dialled_at)
+    }
+
     /// Returns all nodes and endpoints.
     pub(crate) fn candidates(
         &self,
@@ -215,6 +223,7 @@ impl Pool {
                 waiters.push(waiter);
             } else {
                 state.connection = ConnectionState::Connecting(vec![waiter]);
+                state.dialled_at = Some(Instant::now());
                 let address = state.addresses.first()?.clone();
                 state.connect_task = Some(tokio::spawn(self.clone().connect(target, address)).abort_handle());
             }

@@ -212,10 +212,10 @@ pub(crate) fn after_switch(write: SwitchedWrite) -> AfterSwitch {
 }
 
 /// Returns the error for the caller. If a copy may have run, it never says that nothing was done.
-pub(crate) fn final_error(error: Error, uncertain: bool) -> Error {
+/// The only exception is the verdict on a `numbered` write, which holds for all of its copies.
+pub(crate) fn final_error(error: Error, uncertain: bool, numbered: bool) -> Error {
     match error {
-        // These come from the replicated state itself and are the same for every copy.
-        error @ (Error::CompareFailed { .. } | Error::OutcomeUnknown { .. } | Error::NotEnoughCopies { .. }) => error,
+        error if error.class() == Class::Unknown || (numbered && error.is_verdict()) => error,
         error if uncertain => {
             Error::OutcomeUnknown { why: format!("an earlier attempt was sent but not answered, and then: {error}") }
         }
@@ -360,9 +360,8 @@ mod tests {
     fn an_uncertain_request_never_says_that_nothing_was_done() {
         for error in errors() {
             let code = error.code();
-            let class = final_error(error.clone(), true).class();
-            assert!(class == Class::Unknown || code == "compare_failed", "{code}");
-            assert_eq!(final_error(error.clone(), false), error);
+            assert_eq!(final_error(error.clone(), true, false).class(), Class::Unknown, "{code}");
+            assert_eq!(final_error(error.clone(), false, false), error);
         }
     }
 

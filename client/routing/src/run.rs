@@ -34,6 +34,7 @@ use crate::{
     data::Precondition,
     plan::{RequestPlan, replaced_keys},
     pool::{ConnectFailure, PoolConnection},
+    quorum_search::{MEMBER_HOLD_TIME, QuorumSearch},
     retry::{
         AfterSwitch, ErrorAction, Health, RetryContext, SwitchedWrite, Target, after_switch, choose_target, decide,
         final_error,
@@ -50,10 +51,6 @@ const MAX_COPIES: usize = 4;
 const MAX_FAST_REDIRECTS: u32 = 8;
 /// These rounds take about 100 ms, in which clients read the answers of a short burst.
 const ROUNDS_BEFORE_SHEDDING: u32 = 4;
-/// The longest time for which a live member holds a request: without a quorum, it answers by then.
-/// Until this time has passed, the run asks no suspect member. A write that is sent into a dead
-/// connection has an uncertain outcome.
-const MEMBER_HOLD_TIME: Duration = Duration::from_millis(1800);
 /// The longest time that a slow namespace or a large value adds to the patience for a write.
 const MAX_WRITE_TIME: Duration = Duration::from_secs(4);
 /// The time between two endpoints when a client connects for the first time.
@@ -205,8 +202,8 @@ pub(crate) struct RequestRun<'a> {
     /// The time of the next attempt. `None` while only waiting helps.
     next_attempt: Option<Instant>,
     give_up: Instant,
-    /// Whether a member has reported that there is no quorum.
-    no_quorum: bool,
+    /// Set once a member has reported that it has no quorum.
+    no_quorum: Option<Box<QuorumSearch>>,
     /// Whether the connection to the home has broken, and the home was asked again.
     home_again: bool,
     /// The local copy of a member without a quorum. It counts unless another member has a quorum.
@@ -235,7 +232,7 @@ impl<'a> RequestRun<'a> {
             not_found: 0,
             next_attempt: Some(Instant::now()),
             give_up: policy.deadline,
-            no_quorum: false,
+            no_quorum: None,
             home_again: false,
             fallback: None,
             ran_before: false,
@@ -272,7 +269,8 @@ impl<'a> RequestRun<'a> {
             {
                 return result;
             }
-            let wake = self.next_attempt.map_or(self.give_up, |next| next.min(self.give_up));
+            let end = self.end();
+            let wake = self.next_attempt.map_or(end, |next| next.min(end));
             match timeout_at(wake, poll_fn(|cx| self.poll(cx))).await {
                 // The usual end needs no further future.
                 Ok(Event::Replied(from, Ok(response), epoch)) if self.is_final(&response, epoch) => {
@@ -283,13 +281,33 @@ impl<'a> RequestRun<'a> {
                         return result;
                     }
                 }
-                Err(_) if Instant::now() >= self.give_up => return Err(self.time_is_up()),
+                Err(_) if Instant::now() >= self.end() => return Err(self.time_is_up()),
                 Err(_) => self.mark_slow_members(),
             }
         }
     }
 
+    /// Returns when the request ends without an answer. After `NoQuorum`, that is when all other nodes count as silent.
+    fn end(&self) -> Instant {
+        let Some(search) = &self.no_quorum else { return self.give_up };
+        let ends = self.attempts.iter().filter_map(|attempt| match attempt {
+            Attempt::Connecting(target, _) => {
+                self.cluster.pool.first_dial(*target).map(|began| search.end_for_handshake(began))
+            }
+            // A connection is full because its node has much to do.
+            Attempt::Queued(connection, _) => {
+                (!connection.is_suspect()).then(|| search.refused_at() + MEMBER_HOLD_TIME)
+            }
+            Attempt::Sent { connection, .. } => search.end_for_copy(connection.node, self.give_up),
+        });
+        let grace = search.refused_at() + self.cluster.options.no_quorum_grace;
+        ends.fold(grace, Instant::max).min(self.give_up)
+    }
+
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
+        if let Some(search) = &mut self.no_quorum {
+            search.poll(cx);
+        }
         for at in 0..self.attempts.len() {
             if let Poll::Ready(event) = self.attempts[at].poll(cx) {
                 if let Attempt::Sent { since, .. } = self.attempts.remove(at)
@@ -347,8 +365,10 @@ impl<'a> RequestRun<'a> {
         if let Some(node) = self.policy.only_node {
             candidates.retain(|candidate| candidate.target == Target::Node(node));
         }
+        // While a live member may still answer, no suspect one is asked. A write that is sent into a dead connection has an
+        // uncertain outcome.
         let holds_request = self.oldest_sent().is_some_and(|since| now < since + MEMBER_HOLD_TIME + self.policy.hold);
-        if holds_request || (self.no_quorum && self.policy.write) || self.fallback.is_some() {
+        if holds_request || (self.no_quorum.is_some() && self.policy.write) || self.fallback.is_some() {
             candidates.retain(|candidate| candidate.health != Health::Suspect);
         }
         let home = self.policy.home.map(Target::Node).filter(|_| self.round == 0);
@@ -377,7 +397,7 @@ impl<'a> RequestRun<'a> {
     fn next_round(&mut self, now: Instant) -> Finished {
         if self.attempts.is_empty() {
             // Every member that can be reached lacks the changes, and no later round finds them.
-            if self.no_quorum || matches!(self.last_error, Some(Error::Compacted { .. })) {
+            if self.no_quorum.is_some() || matches!(self.last_error, Some(Error::Compacted { .. })) {
                 return Some(Err(self.time_is_up()));
             }
             let unreachable = self.last_error.is_none() && !self.connect_failures.is_empty();
@@ -390,7 +410,7 @@ impl<'a> RequestRun<'a> {
             }
         }
         // After `NoQuorum`, each member is asked only once, too.
-        if self.no_quorum && !self.attempts.is_empty() {
+        if self.no_quorum.is_some() && !self.attempts.is_empty() {
             self.next_attempt = None;
             return None;
         }
@@ -435,6 +455,11 @@ impl<'a> RequestRun<'a> {
         let epoch = self.set_epoch();
         match self.send_copy(&connection, timeout_ms, room) {
             Ok(request) => {
+                if let Some(search) = &mut self.no_quorum
+                    && !self.cluster.pool.is_cut_off_from(connection.node)
+                {
+                    search.probe(&connection, now, connection.is_suspect());
+                }
                 self.attempts.push(Attempt::Sent { connection, request, since: now, epoch });
                 self.next_attempt = Some(now + self.patience());
             }
@@ -624,9 +649,19 @@ impl<'a> RequestRun<'a> {
     }
 
     fn ask_others_briefly(&mut self, now: Instant) {
-        self.no_quorum = true;
-        self.give_up = self.give_up.min(now + self.cluster.options.no_quorum_grace);
         self.next_attempt = Some(now);
+        if self.no_quorum.is_some() {
+            return;
+        }
+        let mut search = QuorumSearch::new(now);
+        for attempt in &self.attempts {
+            if let Attempt::Sent { connection, since, .. } = attempt
+                && !self.cluster.pool.is_cut_off_from(connection.node)
+            {
+                search.probe(connection, *since, false);
+            }
+        }
+        self.no_quorum = Some(search.into());
     }
 
     /// Returns a time before the stamp of the first copy of an eventual write, if that copy may have run. The
@@ -703,7 +738,7 @@ impl<'a> RequestRun<'a> {
                 }
             }
             // Another round could end with a copy under way, and turn the refusal into an unknown outcome.
-            ErrorAction::Pause if self.no_quorum && matches!(error, Error::Unavailable { .. }) => {
+            ErrorAction::Pause if self.no_quorum.is_some() && matches!(error, Error::Unavailable { .. }) => {
                 self.next_attempt = Some(now);
             }
             ErrorAction::Pause => {
@@ -729,8 +764,8 @@ impl<'a> RequestRun<'a> {
             }
         }
         // A node without a replica says less than a member did. A dead member is only the cause of a lost quorum.
-        let says_less =
-            matches!(error, Error::NotHere { .. }) || self.no_quorum && matches!(error, Error::Unavailable { .. });
+        let says_less = matches!(error, Error::NotHere { .. })
+            || self.no_quorum.is_some() && matches!(error, Error::Unavailable { .. });
         if self.last_error.is_none() || !says_less {
             self.last_error = Some(error);
         }
@@ -765,7 +800,7 @@ impl<'a> RequestRun<'a> {
 
     async fn learn_topology(&mut self) {
         // Boxed: the topology is fetched by a request like this one.
-        Box::pin(self.cluster.refresh(self.give_up)).await;
+        Box::pin(self.cluster.refresh(self.end())).await;
         self.restart_if_replaced();
     }
 
@@ -813,7 +848,7 @@ impl<'a> RequestRun<'a> {
         self.ran_before |= !write.numbered && self.is_uncertain();
         match after_switch(write) {
             AfterSwitch::SendAgain => self.restart_with_new_plan(),
-            AfterSwitch::OutcomeUnknown => return Some(Err(final_error(error.clone(), true).into())),
+            AfterSwitch::OutcomeUnknown => return Some(Err(final_error(error.clone(), true, false).into())),
             AfterSwitch::Unsupported => {
                 let why = "the namespace was switched, but conditional writes need strong mode".into();
                 return Some(Err(Error::Unsupported { mode: Mode::Eventual, why }.into()));
@@ -874,7 +909,7 @@ impl<'a> RequestRun<'a> {
         self.attempts.retain(|attempt| matches!(attempt, Attempt::Connecting(..)));
         self.uncertain = false;
         self.first_copy = None;
-        self.no_quorum = false;
+        self.no_quorum = None;
         self.give_up = self.policy.deadline;
         self.last_error = None;
         self.tried.clear();
@@ -958,7 +993,9 @@ impl<'a> RequestRun<'a> {
     fn final_error(&self, error: Error) -> Error {
         // An old position ends no request: it is sent again with a new one.
         let ran_before = self.ran_before && !matches!(error, Error::SessionExpired { .. });
-        final_error(error, self.is_uncertain() || ran_before)
+        // A copy from an earlier epoch had no number, so no verdict covers it.
+        let numbered = !ran_before && self.data_request().is_some_and(|request| request.attempt.is_some());
+        final_error(error, self.is_uncertain() || ran_before, numbered)
     }
 
     /// Returns the error for a write whose caller allows no stamp at this time.

@@ -12,7 +12,7 @@ import httpx
 
 from ._arguments import span, to_bytes
 from ._effects import Operation, Send, T, pause, time_until
-from ._errors import CompareFailed, DuetError, OutcomeUnknown, invalid, problem, timed_out
+from ._errors import DuetError, OutcomeUnknown, invalid, problem, timed_out
 from ._nodes import Nodes, Route
 from ._unsettled import Footprint
 
@@ -154,10 +154,13 @@ class Call:
 
     def _final(self, error: DuetError) -> DuetError:
         """Returns the error for the caller. If a copy may have run, it never says that nothing was done."""
-        # A failed comparison is remembered, so it is the answer to every copy.
-        if self._may_have_run and not isinstance(error, CompareFailed):
+        if self._may_have_run and not self._covers_all_copies(error):
             return OutcomeUnknown("outcome_unknown", "unknown", f"the write may have run: {error}")
         return DuetError(error.code, "retry", str(error)) if error.kind == "unknown" else error
+
+    def _covers_all_copies(self, error: DuetError) -> bool:
+        """Returns whether the cluster gives this error to every copy of the write."""
+        return False
 
     def _aside(self, request: Request) -> Operation[httpx.Response]:
         """Sends a request that this call needs first, within the same deadline."""

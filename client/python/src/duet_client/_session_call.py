@@ -18,6 +18,8 @@ _HEADER_BYTES = 7000
 """The longest `Duet-Session`. By default, nginx refuses a line of 8 kB."""
 _HEADER_TOKENS = 250
 _LONGEST_WINDOW_MS = 30_000
+_VERDICTS = ("compare_failed", "wrong_type", "aborted", "lease_not_found", "lease_exists")
+"""The results of running a write on the data. A strong namespace remembers them for each numbered write."""
 
 
 class SessionCall(Call):
@@ -192,6 +194,9 @@ class SessionCall(Call):
         if error.code == "session_expired":
             return not self._may_have_run or self._position == NO_POSITION
         return error.code == "epoch_changed"
+
+    def _covers_all_copies(self, error: DuetError) -> bool:
+        return self._position is not None and error.code in _VERDICTS
 
     def _may_repeat(self, error: DuetError) -> bool:
         return super()._may_repeat(error) or (self._position is not None and error.code != "session_expired")
