@@ -211,6 +211,12 @@ impl Connector {
         self.0.known.send_modify(|known| known.fix(founding));
     }
 
+    /// Returns the identity of the cluster, once a node has told it.
+    #[must_use]
+    pub fn founding(&self) -> Option<Founding> {
+        self.0.known.borrow().founding.clone()
+    }
+
     /// Returns how often the client has left its cluster for a later one with the same name.
     #[must_use]
     pub fn successions(&self) -> u64 {

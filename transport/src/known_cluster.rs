@@ -20,7 +20,7 @@ pub(crate) struct Server {
 /// The facts that a client has learned from all greetings.
 #[derive(Debug, Default)]
 pub(crate) struct KnownCluster {
-    founding: Option<Founding>,
+    pub(crate) founding: Option<Founding>,
     founded_ms: u64,
     excludes_released: bool,
     /// Whether the client runs in a node, which never changes its cluster.

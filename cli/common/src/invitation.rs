@@ -1,9 +1,8 @@
 //! The use of an invitation, as `duet join` and `duetd join` share it.
 
 use std::{
-    fs::{self, DirBuilder, File},
+    fs::{self, File},
     io::{self, BufRead, IsTerminal, Read},
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf, absolute},
     time::Duration,
 };
@@ -180,5 +179,5 @@ pub fn trusts(file: &Path, authority: Fingerprint) -> bool {
 
 fn create_private(folder: &Path) -> io::Result<()> {
     folder.parent().map_or(Ok(()), fs::create_dir_all)?;
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)
+    crate::files::private_folder(folder)
 }

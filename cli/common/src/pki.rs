@@ -125,10 +125,10 @@ impl Written {
     }
 
     fn create(self, cert: &str, key: &str) -> Result<Written, Failure> {
-        create(&self.key, key, 0o600)?;
+        create(&self.key, key, crate::files::PRIVATE)?;
         // A key without its certificate would stop the next attempt, or be used with another
         // certificate.
-        create(&self.cert, cert, 0o644).inspect_err(|_| drop(fs::remove_file(&self.key)))?;
+        create(&self.cert, cert, crate::files::PUBLIC).inspect_err(|_| drop(fs::remove_file(&self.key)))?;
         Ok(self)
     }
 }

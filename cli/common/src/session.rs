@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{File, OpenOptions},
+    fs::File,
     io::{Read, Seek, Write},
     path::{Path, PathBuf},
 };
@@ -80,7 +80,7 @@ impl Session {
     /// Opens and locks the file.
     fn open(&self) -> Result<File, Failure> {
         let open = || {
-            let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&self.path)?;
+            let file = crate::files::private_file().open(&self.path)?;
             file.lock().map(|()| file)
         };
         open().map_err(about(&self.path))

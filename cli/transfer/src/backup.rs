@@ -1,37 +1,30 @@
 //! `duet backup`: writes each namespace into a file, and a list with the settings of all
 //! namespaces.
 
-use std::{
-    fs,
-    io::Write,
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
-    path::Path,
-    time::Duration,
-};
+use std::{fs, path::Path, time::Duration};
 
 use duet_cli_common::{
     args::Range,
     connection::open,
-    failure::{Exit, Failure, about},
-    files::replace,
+    failure::{Failure, about},
+    files::{NewFile, private_folder, replace},
     output::{Printer, count, say, table},
 };
-use duet_client::{Client, ClientError, DefaultQuota, EachNode, Namespace};
+use duet_client::{Client, ClientError, DefaultQuota, EachNode};
 use duet_proto::{
-    Admin, ClusterName, Error, Freshness, Mode, NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy,
-    NodeId, Phase, Response, Retention, Role, WayInBug, content,
+    Admin, ClusterName, Error, Mode, NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy, NodeId, Phase,
+    Response, Retention, Role, WayInBug, content,
 };
 use duet_report::text::some_of;
 use duet_routing::Routed;
-use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::{
+    completeness,
     continuity::revision,
-    export::{Exported, KEEP_TTLS, early_expiries, export_file},
-    snapshot::{current_among, current_node, unexpected},
-    switches::LateWritesCheck,
+    export::{KEEP_TTLS, Origin, early_expiries, write_namespace},
+    snapshot::{current_node, unexpected},
 };
 use crate::args::{Backup, Export, ExportFormat};
 
@@ -58,7 +51,11 @@ pub(super) struct BackedUpNamespace {
     pub(super) mode: Mode,
     /// The number of its members.
     pub(super) members: u32,
+    /// The least number of copies.
     pub(super) copies: u32,
+    /// Whether it had chosen one copy in place of `auto`.
+    #[serde(default)]
+    pub(super) one_copy: bool,
     /// How long it keeps earlier values. Backups of earlier releases do not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) history: Option<Retention>,
@@ -109,7 +106,7 @@ pub async fn run(client: &Client, args: &Backup, printer: Printer) -> Result<(),
         }
         None => topology.namespaces.clone(),
     };
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(&args.dir).map_err(about(&args.dir))?;
+    private_folder(&args.dir).map_err(about(&args.dir))?;
     if fs::read_dir(&args.dir).map_err(about(&args.dir))?.next().is_some() {
         return Err(Failure::failed(format!(
             "the directory {} is not empty; choose another one for the backup",
@@ -129,6 +126,7 @@ pub async fn run(client: &Client, args: &Backup, printer: Printer) -> Result<(),
     let storage =
         setting(args, &NamespaceName::system(), "disk quotas", from_nodes(node, client.storage(None))).await?;
     list.default_quotas = setting(args, &NamespaceName::system(), "default quotas", admin.default_quotas()).await?;
+    let mut gaps = Vec::new();
     for info in &all {
         let disk_quota = storage.iter().filter(|of| of.namespace == info.name).find_map(|of| of.quota);
         let terms = usage.iter().find(|usage| usage.namespace == info.name).map(|usage| usage.terms);
@@ -147,20 +145,15 @@ pub async fn run(client: &Client, args: &Backup, printer: Printer) -> Result<(),
             closed,
             pinned,
             protected: settings.as_ref().is_some_and(|settings| settings.protected),
+            one_copy: settings.as_ref().is_some_and(|settings| settings.one_copy),
             deferred: settings.is_some_and(|settings| settings.deferred),
-            ..keep(client, args, info, node).await?
+            ..keep(client, args, info, node, &mut gaps).await?
         });
     }
     let text = serde_json::to_vec_pretty(&list).map_err(|error| Failure::failed(error.to_string()))?;
     replace(&args.dir.join(LIST), &text)?;
-    let advice = list.doubt_of_expiries().map(|_| format!("; {KEEP_TTLS}"));
-    match list.doubt().map(|doubt| doubt + &advice.unwrap_or_default()) {
-        Some(doubt) if args.local => say(format!("warning: {doubt}")),
-        Some(doubt) => {
-            return Err(Failure::incomplete(format!("{doubt}; {} has what could be saved", args.dir.display())));
-        }
-        None => {}
-    }
+    gaps.extend(list.doubt_of_expiries().map(|doubt| format!("{doubt} ({KEEP_TTLS})")));
+    completeness::judge("backup", &args.dir.display().to_string(), &gaps, args.local)?;
     printer.answer(&list, || list.render())
 }
 
@@ -212,8 +205,7 @@ async fn keep_rights(client: &Client, node: Option<NodeId>, path: &Path) -> Resu
         say("without the role admin, the backup lacks the users and roles, and the namespaces that you may not see");
     } else if !tables.is_empty() {
         let text = serde_json::to_vec(&tables).map_err(|error| Failure::failed(error.to_string()))?;
-        let mut file = create_private(path)?;
-        file.write_all(&text).and_then(|()| file.sync_all()).map_err(about(path))?;
+        replace(path, &text)?;
     }
     Ok(tables)
 }
@@ -223,44 +215,32 @@ pub(super) fn is_closed(tables: &[NamedRightsTable], name: &NamespaceName) -> bo
     tables.iter().any(|part| part.realm.closed && part.namespace.as_ref().is_none_or(|of| of == name))
 }
 
-/// Creates a file that only its owner can read. The folder may have existed before, and be open to all.
-fn create_private(path: &Path) -> Result<fs::File, Failure> {
-    fs::File::options().write(true).create_new(true).mode(0o600).open(path).map_err(about(path))
-}
-
+/// Writes the records of a namespace, and adds the reasons why they may be incomplete to `gaps`.
 async fn keep(
     client: &Client,
     args: &Backup,
     info: &NamespaceInfo,
     current: Option<NodeId>,
+    gaps: &mut Vec<String>,
 ) -> Result<BackedUpNamespace, Failure> {
+    let reads_any_replica = WayInBug::BackupsReadLocally.is_planted() || WayInBug::BackupsOfAnyEpoch.is_planted();
     let export = Export {
         namespace: info.name.clone(),
         file: file_of(&args.dir, &info.name),
-        format: Some(ExportFormat::Jsonl),
+        format: None,
         range: Range::default(),
         at: None,
         resume: false,
-        local: args.local || WayInBug::BackupsReadLocally.is_planted(),
+        local: args.local || reads_any_replica,
     };
-    create_private(&export.file)?;
-    let of_namespace = |error| Failure::from(error).context(&info.name);
-    let check = match args.local || WayInBug::SavesFromAnyNode.is_planted() {
-        true => None,
-        false => Some(LateWritesCheck::begin(client, info).await.map_err(of_namespace)?),
-    };
-    let (done, mut incomplete) =
-        export_records(client, &export, info, current).await.map_err(|failure| failure.context(&info.name))?;
-    let late_gap = match check {
-        // The records that could be saved matter more than a second reason.
-        Some(check) if incomplete => check.end().await.unwrap_or_default(),
-        Some(check) => check.end().await.map_err(of_namespace)?,
-        None => None,
-    };
-    if let Some(gap) = late_gap {
-        say(format!("warning: {gap}"));
-        incomplete = true;
-    }
+    let origin = Origin { client, info, current: current.filter(|_| !reads_any_replica), local: export.local };
+    let mut file = NewFile::open(&export.file)?;
+    let done = write_namespace(&origin, &export, ExportFormat::Jsonl, &mut file).await;
+    let done = done.map_err(|failure| failure.context(&info.name))?;
+    file.finish()?;
+    let incomplete = !done.gaps.is_empty() && !args.local;
+    gaps.extend(done.gaps);
+
     let members = u32::try_from(info.members.len()).unwrap_or(u32::MAX);
     let admin = client.admin();
     let namespace = open(client, &info.name, false)?;
@@ -289,79 +269,12 @@ async fn keep(
         pinned: false,
         protected: false,
         deferred: false,
+        one_copy: false,
         leader_zone: placement.leader_zone,
         revision,
         incomplete,
         early_expiries: done.has_early_expiries,
     })
-}
-
-/// Writes the records of a namespace. Also returns whether they are incomplete, unless the user has accepted that.
-async fn export_records(
-    client: &Client,
-    export: &Export,
-    info: &NamespaceInfo,
-    current: Option<NodeId>,
-) -> Result<(Exported, bool), Failure> {
-    let namespace = open(client, &info.name, export.local)?;
-    if !export.local && !WayInBug::BackupsOfAnyEpoch.is_planted() {
-        // A member that is cut off may still serve an eventual epoch that has ended.
-        namespace.routing().learn(info);
-    }
-    if info.mode == Mode::Strong && !export.local || WayInBug::BackupsReadLocally.is_planted() {
-        return Ok((export_file(namespace, export).await?, false));
-    }
-    if !export.local {
-        let needed = (info.members.len() + 1).saturating_sub(info.copies as usize);
-        let failure = match export_with_quorum(&namespace, export, &info.members, needed).await {
-            Ok(done) => return Ok((done, false)),
-            Err(failure) => failure,
-        };
-        let lacks_replicas = matches!(failure.exit, Exit::Unhealthy | Exit::Unknown | Exit::Unreachable);
-        if !lacks_replicas && failure.code != "token_not_covered" {
-            return Err(failure);
-        }
-        say(format!(
-            "warning: {} may lack writes, because a complete read needs {needed} replicas: {failure}",
-            info.name
-        ));
-    }
-
-    // One replica has to do, if possible on the side of the majority.
-    let is_incomplete = !export.local;
-    let member = match current {
-        Some(node) if !info.members.contains(&node) => current_among(client, &info.members).await.ok(),
-        node => node,
-    };
-    if let Some(member) = member
-        && let Ok(done) = export_file(namespace.on(member), export).await
-    {
-        return Ok((done, is_incomplete));
-    }
-    Ok((export_file(namespace, export).await?, is_incomplete))
-}
-
-/// Writes the records of an eventual namespace, with all writes that `needed` members have.
-async fn export_with_quorum(
-    namespace: &Namespace,
-    export: &Export,
-    members: &[NodeId],
-    needed: usize,
-) -> Result<Exported, Failure> {
-    match export_file(namespace.freshness(Freshness::Quorum), export).await {
-        Err(failure) if failure.code == "needs_upgrade" => {}
-        done => return done,
-    }
-
-    // Below feature level 4, the nodes cannot ask each other. A session that has read from enough members sees their writes, too.
-    let reads = members.iter().map(|&member| async move { namespace.on(member).session(true).get("-").await });
-    let mut errors = Vec::from_iter(join_all(reads).await.into_iter().filter_map(Result::err));
-    if members.len() - errors.len() < needed
-        && let Some(error) = errors.pop()
-    {
-        return Err(error.into());
-    }
-    export_file(namespace.session(true), export).await
 }
 
 /// Returns the timeout for the settings of a namespace.

@@ -4,10 +4,6 @@
 //! that is replaced between the two would lose its end.
 //!
 //! The elements of counters, sets and maps follow the plain values.
-//!
-//! If the namespace has a history, all pages are of one moment. The cluster may forget that moment
-//! before the last page, because the history is short or the namespace changes its mode. The other
-//! pages are then as new as their requests, as without a history.
 
 use std::collections::VecDeque;
 
@@ -20,7 +16,6 @@ use duet_client::{
     ActionResult, ClientError, Crossed, Element, Epoch, Error, Item, Items, KeyRange, Namespace, ScanLimit, limits,
 };
 use duet_proto::{Action, Answer, LeaseId, Meta, Op, Outcome};
-use duet_report::text::escape;
 use duet_routing::Routed;
 use serde::{Deserialize, Serialize};
 
@@ -84,12 +79,12 @@ impl Record {
 /// Reads the records of a range.
 pub(super) struct Records {
     namespace: Namespace,
-    /// Reads all pages as of one moment, as long as the cluster remembers it.
-    past: Option<Namespace>,
+    /// Whether plain values are left empty.
+    pub(super) keys_only: bool,
     /// The keys after the last page. `None` if there are none.
     rest: Option<KeyRange>,
     page: VecDeque<Record>,
-    /// The keys of the typed values, and the last element that was returned.
+    /// The keys of the typed values, and the element after which they begin.
     range: KeyRange,
     element: Option<Element>,
     items: Option<Items>,
@@ -104,17 +99,15 @@ pub(super) struct Records {
 }
 
 impl Records {
-    /// Reads the records after `after`. With `one_moment`, they are as of now if the namespace
-    /// has a history.
-    pub(super) async fn new(namespace: Namespace, range: KeyRange, after: Option<Name>, one_moment: bool) -> Records {
-        let revision = if one_moment { namespace.revision().await.ok() } else { None };
+    /// Reads the records after `after`.
+    pub(super) fn new(namespace: Namespace, range: KeyRange, after: Option<Name>) -> Records {
         let (rest, element) = match after {
             None => (Some(range.clone()), None),
             Some(Name::Key(key)) => (range.after(&key), None),
             Some(Name::Element(element)) => (None, Some(element)),
         };
         Records {
-            past: revision.map(|revision| namespace.at(revision)),
+            keys_only: false,
             rest,
             range,
             element,
@@ -141,41 +134,10 @@ impl Records {
     }
 
     async fn next_element(&mut self) -> Result<Option<Record>, Failure> {
-        loop {
-            let items = self.items.get_or_insert_with(|| {
-                let items = self.past.as_ref().unwrap_or(&self.namespace).items(self.range.clone());
-                self.element.iter().fold(items, Items::after)
-            });
-            match next_item(items).await {
-                Ok(item) => {
-                    let Some(Item { element, value, deadline_ms, .. }) = item else { return Ok(None) };
-                    self.element = Some(element.clone());
-                    let record = Record::new(Name::Element(element), value);
-                    return Ok(Some(record.expiring(deadline_ms, items.routing())));
-                }
-                Err(error) if self.leaves_past(&error) => self.items = None,
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-
-    /// Returns whether an error says that the cluster has forgotten the moment of the export. It then continues in the
-    /// present.
-    fn leaves_past(&mut self, error: &ClientError) -> bool {
-        let Some(error @ (Error::Compacted { .. } | Error::Unsupported { .. })) = error.cluster() else {
-            return false;
-        };
-        if self.past.take().is_none() {
-            return false;
-        }
-        if let (Error::Compacted { .. }, Some((_, last))) = (error, &self.before) {
-            self.notice = Some(format!(
-                "the history of {} is too short for this export: the records after {} are newer than those before",
-                self.namespace.name(),
-                escape(self.element.as_ref().map_or(last, |element| &element.key))
-            ));
-        }
-        true
+        let all = || self.element.iter().fold(self.namespace.items(self.range.clone()), Items::after);
+        let items = self.items.get_or_insert_with(all);
+        let Some(Item { element, value, deadline_ms, .. }) = next_item(items).await? else { return Ok(None) };
+        Ok(Some(Record::new(Name::Element(element), value).expiring(deadline_ms, items.routing())))
     }
 
     /// Returns what the user must know of the records since the last call.
@@ -185,21 +147,18 @@ impl Records {
 
     /// Fetches a page, or finds out how to fetch it instead.
     async fn fetch(&mut self, range: KeyRange) -> Result<(), Failure> {
-        let from = self.past.as_ref().unwrap_or(&self.namespace);
         let op = if self.ends {
-            let read = Action::Read { range: range.clone(), limit: limits::SCAN_ENTRIES, keys_only: false };
+            let read = Action::Read { range: range.clone(), limit: limits::SCAN_ENTRIES, keys_only: self.keys_only };
             Op::Batch { actions: vec![read] }
         } else {
             Op::Scan { range: range.clone(), limit: ScanLimit::default(), cursor: None }
         };
-        let Answer { outcome, meta } = match from.routing().run(op).await {
+        let Answer { outcome, meta } = match self.namespace.routing().run(op).await {
             Err(ClientError::Cluster(Error::NeedsUpgrade { .. })) if self.ends => {
                 // No value has an end yet.
                 self.ends = false;
-                self.past = None;
                 return Ok(());
             }
-            Err(error) if self.leaves_past(&error) => return Ok(()),
             answer => answer?,
         };
         let (entries, attributes, more) = match outcome {

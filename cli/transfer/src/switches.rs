@@ -3,19 +3,20 @@
 //! A replica that a switch has left out causes two gaps. It still serves its old data while it is cut off, and the other
 //! replicas lack its *late writes* until it returns. Only the catalog knows of both.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use duet_client::{Admin, Client, ClientError};
 use duet_proto::{Admin as AdminRequest, Epoch, Mode, NamespaceInfo, NamespaceName, NodeId, Response, SwitchInfo};
 use duet_report::past::nodes;
 use duet_routing::Routed;
 
-use crate::snapshot::{first_answer, unexpected};
+use crate::{
+    completeness::may_lack_writes,
+    snapshot::{first_answer, unexpected},
+};
 
 /// Nodes of 0.3.0 show the switches of an open namespace only to a client with a grant for it.
-pub(crate) const NEEDS_GRANT: &str = "the check needs a grant for the namespace, or newer nodes";
-/// The time that an export waits for the catalog. On a node that is cut off, it then goes on without an answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const NEEDS_GRANT: &str = "the check needs a grant for the namespace, or newer nodes";
 
 /// The late writes that a namespace waits for.
 pub(crate) struct LateWrites {
@@ -52,11 +53,12 @@ impl LateWrites {
         Ok(LateWrites { namespace, holders })
     }
 
-    /// Asks all nodes for a short time, and returns the answer of the first one that reaches a majority.
-    pub(crate) async fn ask_all(client: &Client, name: &NamespaceName) -> Result<LateWrites, ClientError> {
+    /// Asks all nodes, and returns the first one that reaches a majority, with its answer.
+    pub(crate) async fn ask_all(client: &Client, name: &NamespaceName) -> Result<(NodeId, LateWrites), ClientError> {
         let topology = client.topology().await?;
-        let admin = client.admin().timeout(PATIENCE.min(client.options().timeout));
-        first_answer(topology.nodes.iter().map(|node| LateWrites::ask(&admin, Some(node.id), name))).await
+        let admin = &client.admin();
+        let ask = |node| async move { LateWrites::ask(admin, Some(node), name).await.map(|late| (node, late)) };
+        first_answer(topology.nodes.iter().map(|node| ask(node.id))).await
     }
 }
 
@@ -71,7 +73,12 @@ pub(crate) fn missing_late_writes(name: &NamespaceName, holders: &[NodeId]) -> O
     })
 }
 
-/// The check whether the backup of a namespace lacks late writes. It asks the catalog before and after the records are read.
+/// Says that a check for late writes has no result.
+pub(crate) fn failed_check(name: &NamespaceName, error: &ClientError) -> String {
+    format!("{name} may lack late writes, because the check for them failed: {error}")
+}
+
+/// The check whether the export of a namespace lacks late writes. It asks the catalog before and after the records are read.
 pub(crate) struct LateWritesCheck<'a> {
     client: &'a Client,
     /// The entry by whose mode the records are read.
@@ -81,18 +88,22 @@ pub(crate) struct LateWritesCheck<'a> {
 
 impl<'a> LateWritesCheck<'a> {
     /// Asks the catalog for the first time.
-    pub(crate) async fn begin(
-        client: &'a Client,
-        info: &'a NamespaceInfo,
-    ) -> Result<LateWritesCheck<'a>, ClientError> {
-        match LateWrites::ask(&client.admin(), None, &info.name).await {
-            Err(error) if !error.is_denied() && !error.needs_upgrade() => Err(error),
-            before => Ok(LateWritesCheck { client, info, before }),
-        }
+    pub(crate) async fn begin(client: &'a Client, info: &'a NamespaceInfo) -> LateWritesCheck<'a> {
+        LateWritesCheck { client, info, before: LateWrites::ask(&client.admin(), None, &info.name).await }
+    }
+
+    /// Returns whether late writes are known to be missing already.
+    pub(crate) fn has_gap(&self) -> bool {
+        self.before.as_ref().is_ok_and(|before| !before.holders.is_empty())
     }
 
     /// Returns the reason why the records may lack late writes.
-    pub(crate) async fn end(self) -> Result<Option<String>, ClientError> {
+    pub(crate) async fn end(self) -> Option<String> {
+        let name = &self.info.name;
+        self.ask_again().await.unwrap_or_else(|error| Some(failed_check(name, &error)))
+    }
+
+    async fn ask_again(self) -> Result<Option<String>, ClientError> {
         let LateWritesCheck { client, info, before } = self;
         let name = &info.name;
         let admin = client.admin();
@@ -117,7 +128,7 @@ impl<'a> LateWritesCheck<'a> {
 /// Returns the nodes whose late writes a backup may lack. A switch during the backup can add some.
 fn holders(before: LateWrites, after: &SwitchInfo, copies: u32) -> Vec<NodeId> {
     let meanwhile = after.history.iter().filter(|past| past.epoch >= before.namespace.epoch && !past.aborted);
-    let with_gaps = meanwhile.filter(|past| past.to == Mode::Strong && past.apart.len() >= copies as usize);
+    let with_gaps = meanwhile.filter(|past| past.to == Mode::Strong && may_lack_writes(past.apart.len(), copies));
     let mut holders = BTreeSet::from_iter(before.holders);
     holders.extend(with_gaps.flat_map(|past| &past.apart));
     Vec::from_iter(holders)

@@ -47,8 +47,10 @@ pub fn render(balance: &Balance, copies: &[CopyRow], problems: &[String]) -> Str
             .map(|one| row(one, "running"))
             .chain(balance.planned.iter().map(|one| row(one, "planned")));
         text += &(table(&["NAMESPACE", "MOVES", "FROM", "TO", "STATE", "WHY"], moves.take(LISTED)) + "\n");
+        text.extend(unlisted(balance.running.len() + balance.planned.len(), "move").map(|line| line + "\n"));
     }
     text.extend(copies.iter().take(LISTED).map(|copy| format!("· {copy}\n")));
+    text.extend(unlisted(copies.len(), "transfer").map(|line| format!("· {line}\n")));
     text.extend(problems.iter().map(|problem| format!("· {problem}\n")));
     if balance.fixed > 0 {
         text += &format!(
@@ -127,7 +129,13 @@ pub fn obstacles<'a>(blocked: impl IntoIterator<Item = &'a BlockedMove>) -> Vec<
             0 => format!("replicas are missing in {}: {why}", some_of(names)),
             _ => format!("node {node} cannot leave {}: {why}", some_of(names)),
         })
+        .chain(unlisted(names.len(), "obstacle"))
         .collect()
+}
+
+/// Counts the lines beyond [`LISTED`].
+fn unlisted(all: usize, noun: &str) -> Option<String> {
+    (all > LISTED).then(|| format!("and {}", counted((all - LISTED) as u64, &format!("further {noun}"))))
 }
 
 /// Describes the health, the phase and the duty of a node.

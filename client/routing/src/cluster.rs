@@ -284,6 +284,11 @@ impl Cluster {
         }
     }
 
+    /// Returns the identity of the cluster, once a node has told it.
+    pub fn founding(&self) -> Option<Founding> {
+        self.pool.connector.as_ref()?.founding()
+    }
+
     /// Sends nothing more to the lost nodes of a generation.
     pub fn fence(&self, generation: &Generation) {
         if let Some(connector) = &self.pool.connector {

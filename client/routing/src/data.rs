@@ -210,6 +210,7 @@ fn new_request(namespace: &NamespaceHandle, op: Op, options: Option<&RequestOpti
         request.options = options.clone();
     }
     namespace.options.apply_to(&mut request);
+    request.options.held_state = namespace.held_state.map(Box::new);
     if let Some(parent) = namespace.traceparent {
         request.options.traceparent = Some(parent.into());
     }

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use duet_proto::{
-    Age, Answer, Epoch, Error, Hlc, LeaseChange, LeaseId, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId,
-    Op, Query, RequestOptions, Response, Token, TraceParent, WriteId, content,
+    Age, Answer, Epoch, Error, HeldState, Hlc, LeaseChange, LeaseId, Mode, NamespaceId, NamespaceInfo, NamespaceName,
+    NodeId, Op, Query, RequestOptions, Response, Token, TraceParent, WriteId, content,
     deferred::{OutboxPage, OutboxRequest},
 };
 use parking_lot::Mutex;
@@ -26,6 +26,8 @@ pub struct NamespaceHandle {
     pub options: CallOptions,
     /// Whether reads show the copy of one node, with the deferred writes that wait there.
     pub with_deferred: bool,
+    /// The kept state that answers all reads; see [`NamespaceHandle::hold_state`].
+    pub(crate) held_state: Option<HeldState>,
     /// The trace to which the requests belong.
     pub traceparent: Option<TraceParent>,
     /// The time from which no write of this handle may begin. The client of a gateway sets it, because it may give a write up.
@@ -57,6 +59,7 @@ impl NamespaceHandle {
             cluster: cluster.clone(),
             options: cluster.options.call,
             with_deferred: false,
+            held_state: None,
             traceparent: None,
             stamp_before: Hlc::MAX,
             state,
@@ -99,6 +102,20 @@ impl NamespaceHandle {
     /// [`ClientError`]; `Unsupported` for a write that can never be deferred.
     pub async fn run_or_defer(&self, op: Op) -> Result<Answer, ClientError> {
         Box::pin(deferring::run(self, op)).await
+    }
+
+    /// Lets a member of a strong namespace keep its present state, and returns a handle whose reads all see that state. Once
+    /// the member has dropped the state, they end with `Compacted`.
+    ///
+    /// # Errors
+    /// [`ClientError`]; `Unsupported` in an eventual namespace, and `NeedsUpgrade` if all members are too old.
+    pub async fn hold_state(&self, first_read: Op) -> Result<NamespaceHandle, ClientError> {
+        let options = RequestOptions { holds_state: true, ..RequestOptions::default() };
+        let held = self.run_with(first_read, &options).await?.meta.held_state;
+        let held =
+            *held.ok_or(ClientError::Unexpected { from: "a node".into(), what: "one without a state".into() })?;
+        let options = CallOptions { node: Some(held.node), session: false, ..self.options };
+        Ok(NamespaceHandle { held_state: Some(held), ..self.with(options) })
     }
 
     /// Sends a request to the outbox of a node.
@@ -284,6 +301,7 @@ impl NamespaceHandle {
             state: Arc::new(self.state.separate(tokens)),
             options: self.options,
             with_deferred: self.with_deferred,
+            held_state: self.held_state,
             traceparent: self.traceparent,
             stamp_before: self.stamp_before,
             oldest: None,

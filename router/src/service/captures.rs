@@ -14,8 +14,8 @@ use bytes::Bytes;
 use duet_engine_eventual::{Frontier, image as eventual};
 use duet_engine_strong::machine::image::Image;
 use duet_proto::{
-    Boot, Consistency, DataRequest, EpochId, Error, KeyRange, Mode, NamespaceName, NodeId, Op, ScanLimit, Token,
-    frame, planted_bug, snapshot::Capture,
+    Boot, Consistency, DataRequest, Epoch, EpochId, Error, KeyRange, Meta, Mode, NamespaceName, NodeId, Op,
+    ScanLimit, Token, frame, planted_bug, snapshot::Capture,
 };
 use duet_store::StoreError;
 use parking_lot::Mutex;
@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// A capture that is not read for this long ends, because it keeps replaced records on the disk.
-const IDLE_LIMIT: Duration = Duration::from_secs(300);
+pub(super) const IDLE_LIMIT: Duration = Duration::from_secs(300);
 /// The time for which an eventual replica waits for the writes of the other members.
 const CATCH_UP: Duration = Duration::from_secs(2);
 /// Beyond this number, the capture that was read longest ago ends.
@@ -87,17 +87,8 @@ pub(super) async fn open(
     if local && let Some(capture) = open_fallback(router, name).map_err(|error| error.at(router.config.me))? {
         return Ok(capture);
     }
-    // Before a scan, a strong replica writes all applied entries to the store.
-    let scan = Op::Scan {
-        range: KeyRange::key(Bytes::from_static(&[0])),
-        limit: ScanLimit { entries: 1, bytes: 1, keys_only: true },
-        cursor: None,
-    };
     let consistency = if local { Consistency::Local } else { Consistency::Linearizable };
-    let epoch = dispatch::run(router, &DataRequest { consistency, ..DataRequest::new(name.clone(), scan) }, deadline)
-        .await?
-        .meta
-        .epoch;
+    let epoch = flush(router, name, Epoch::default(), consistency, deadline).await?.epoch;
     let view = router.view();
     let me = router.config.me;
     let changing =
@@ -140,6 +131,23 @@ pub(super) async fn open(
     };
     let covers = record.members.iter().copied().filter(is_covered).collect();
     Ok(capture(router, &view, (name, record), export, covers))
+}
+
+/// Runs a small scan, because a strong replica writes all applied entries to the store before it answers one.
+pub(super) async fn flush(
+    router: &RouterState,
+    name: &NamespaceName,
+    epoch: Epoch,
+    consistency: Consistency,
+    deadline: Instant,
+) -> Result<Meta, Error> {
+    let scan = Op::Scan {
+        range: KeyRange::key(Bytes::from_static(&[0])),
+        limit: ScanLimit { entries: 1, bytes: 1, keys_only: true },
+        cursor: None,
+    };
+    let request = DataRequest { epoch, consistency, ..DataRequest::new(name.clone(), scan) };
+    Ok(dispatch::run(router, &request, deadline).await?.meta)
 }
 
 /// Captures the fallback copy, if this node has no newer data.

@@ -177,6 +177,7 @@ pub(super) async fn clean_up(router: &RouterState) -> Error {
     loop {
         sleep(CLEAN_UP).await;
         router.replicas.captures.drop_idle();
+        router.replicas.held_states.drop_idle();
         let view = router.view();
         let before = std::mem::take(&mut seen);
         if voters::led_group(router).is_none() {

@@ -55,6 +55,8 @@ pub(super) struct ReplicaState {
     pub(super) direct_reports: DirectReports,
     pub(super) surveyed_sizes: SurveyedSizes,
     pub(super) captures: Captures,
+    /// The states that exports read.
+    pub(super) held_states: super::held_states::HeldStates,
     pub(super) block_turn: BlockTurn,
 }
 
@@ -93,6 +95,7 @@ impl RouterState {
                 direct_reports: DirectReports::new(config.me, &link.out),
                 surveyed_sizes: SurveyedSizes::default(),
                 captures: Captures::default(),
+                held_states: Default::default(),
                 block_turn: BlockTurn::default(),
             },
             config,

@@ -95,9 +95,12 @@ async fn retention_deletes_only_the_oldest_snapshots_of_the_cluster() -> Result<
     Cluster::with(Layout::local(1), async |cluster| {
         let folder = cluster.path("kept");
         let name = cluster.client().await?.topology().await?.cluster.clone();
-        fs::create_dir(&folder)?;
+        duet(cluster, &format!("snapshot save {} --keep 2", folder.display()), 0)?;
+        let first = fs::read_dir(&folder)?.flatten().next().unwrap().path();
+        fs::remove_file(&first)?;
+        let id = first.with_extension("").extension().unwrap().display().to_string();
         let files = ["-20200101T000000Z", "-20210101T000000Z", "-2-20200101T000000Z", "-by-hand"]
-            .map(|end| folder.join(format!("{name}{end}.duet")));
+            .map(|end| folder.join(format!("{name}{end}.{id}.duet")));
         files.iter().try_for_each(|file| fs::write(file, "notes"))?;
         duet(cluster, &format!("snapshot save {}", files[3].display()), 1)?;
         duet(cluster, &format!("snapshot save {} --keep 2", folder.display()), 0)?;

@@ -13,6 +13,13 @@ fn output_and_messages(cluster: &Cluster, command: &str) -> Result<(String, Stri
     Ok((String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?))
 }
 
+/// Exports `shop`. Returns the exit code, the records and the messages.
+fn export(cluster: &Cluster, nodes: &str) -> Result<(Option<i32>, String, String)> {
+    let arguments = ["--timeout", "20s", "export", "shop", "-", "--format", "tsv", "--only-nodes", nodes];
+    let output = cluster.duet(None, &arguments)?.output()?;
+    Ok((output.status.code(), String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?))
+}
+
 /// Returns a cluster whose namespace `shop` has become strong without node 3, which alone has the key `late`.
 fn switched_without_a_node(relays: &Relays) -> Result<Cluster> {
     let cluster = Cluster::start(relays.layout())?;
@@ -63,16 +70,15 @@ fn saved_files_tell_what_a_switch_has_left_out() -> Result<()> {
     let cluster = switched_without_a_node(&relays)?;
 
     // An export comes from the majority, and names the gap.
-    let (records, said) = until_some("the catalog answers in time", || {
-        let (records, said) = output_and_messages(&cluster, "export shop - --format tsv")?;
-        Ok((!said.contains("no node has reached a majority")).then_some((records, said)))
+    let (code, records, said) = until_some("the catalog answers in time", || {
+        Ok(Some(export(&cluster, "1,2,3")?).filter(|(.., said)| !said.contains("no node has reached a majority")))
     })?;
-    ensure!(records == "first\t1\nnewer\t3\n", "{records}");
+    ensure!(code == Some(5) && records == "first\t1\nnewer\t3\n", "{records}");
     ensure!(said.contains("shop may lack late writes of node 3"), "{said}");
 
     // The node that is cut off still exports what it has.
-    let (records, said) = output_and_messages(&cluster, "export shop - --format tsv --only-nodes 3")?;
-    ensure!(records == "first\t1\nlate\t2\n", "{records}");
+    let (code, records, said) = export(&cluster, "3")?;
+    ensure!(code == Some(5) && records == "first\t1\nlate\t2\n", "{records}");
     ensure!(said.contains("no node has reached a majority"), "{said}");
 
     // A snapshot shows the gap to those who have not seen the exit code of its save.
@@ -86,8 +92,9 @@ fn saved_files_tell_what_a_switch_has_left_out() -> Result<()> {
     ensure!(!said.contains("may lack writes of"), "{said}");
 
     relays.heal();
-    until("the export is whole, and has no warning", || {
-        let (records, said) = output_and_messages(&cluster, "export shop - --format tsv")?;
-        Ok(records.lines().count() == 3 && !said.contains("warning"))
+    until("the export is whole", || {
+        let (code, records, _) = export(&cluster, "1,2,3")?;
+        ensure!(code != Some(0) || records.lines().count() == 3, "{records}");
+        Ok(code == Some(0))
     })
 }

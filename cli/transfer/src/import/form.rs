@@ -217,8 +217,7 @@ fn unknown(line: &[u8]) -> Fault {
 impl Input {
     /// Returns whether the text has the heading of an export in TSV with expiry times.
     fn has_expiry_column(&mut self) -> Result<bool, Fault> {
-        // A pipe may have no more than its first line yet.
-        Ok(std::io::BufRead::fill_buf(self)?.starts_with(crate::export::format::TSV_HEADING.as_bytes()))
+        Ok(self.first_line()?.starts_with(crate::export::format::TSV_HEADING.as_bytes()))
     }
 
     /// Whether the text begins like JSON records.

@@ -252,6 +252,14 @@ impl Input {
         Ok(&self.buffer[self.at..])
     }
 
+    /// Like [`Input::head`], but waits only for the first line of a pipe.
+    pub(super) fn first_line(&mut self) -> io::Result<&[u8]> {
+        while self.buffer.len() - self.at < HEAD && !self.ended && !self.buffer[self.at..].contains(&b'\n') {
+            self.extend()?;
+        }
+        Ok(&self.buffer[self.at..])
+    }
+
     /// The first byte that is not white space.
     pub(super) fn first(&mut self) -> io::Result<Option<u8>> {
         loop {

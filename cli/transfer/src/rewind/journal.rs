@@ -8,9 +8,9 @@
 //! The file gets its name when it is complete. Afterwards only the header changes, which fits one sector.
 
 use std::{
-    fs::{DirBuilder, File},
+    fs::File,
     io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write},
-    os::unix::fs::{DirBuilderExt, FileExt},
+    os::unix::fs::FileExt,
     path::Path,
 };
 
@@ -55,7 +55,7 @@ pub(super) struct Draft(BufWriter<File>);
 
 impl Draft {
     pub(super) fn beside(path: &Path) -> io::Result<Draft> {
-        DirBuilder::new().recursive(true).mode(0o700).create(folder_of(path))?;
+        duet_cli_common::files::private_folder(folder_of(path))?;
         Ok(Draft(BufWriter::new(tempfile::tempfile_in(folder_of(path))?)))
     }
 

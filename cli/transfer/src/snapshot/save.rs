@@ -1,7 +1,4 @@
 //! `duet snapshot save`. If the member of a namespace fails, the namespace begins again with another one.
-//!
-//! A snapshot that may lack acknowledged changes is *incomplete*. It is still written, because it may be the last one that can be
-//! had. But it gets another name, replaces no complete file, and lets the command fail.
 
 use std::{collections::BTreeMap, fs::File, io::BufWriter, time::Duration};
 
@@ -14,17 +11,18 @@ use duet_proto::{
     Epoch, Error, NamespaceInfo, NodeId, Phase,
     snapshot::{SavedNamespace, SnapshotRequest},
 };
-use duet_report::text::some_of;
+use duet_routing::Routed;
 use duet_snapshot::{Frame, Writer};
 
 use super::{
     Listing, Source, Sources, ask,
-    files::{Output, failed},
+    files::{self, failed},
     sources::most_telling,
 };
 use crate::{
     args::SaveSnapshot,
-    switches::{LateWrites, missing_late_writes},
+    completeness,
+    switches::{LateWrites, failed_check, missing_late_writes},
 };
 
 /// The pause before a namespace is tried again.
@@ -45,15 +43,16 @@ pub(super) async fn run(client: &Client, args: &SaveSnapshot, printer: Printer) 
     }
     header.namespaces.retain(|name| args.namespaces.is_empty() || args.namespaces.contains(name));
     supplement.protected.retain(|name| header.namespaces.contains(name));
+    supplement.one_copy.retain(|name| header.namespaces.contains(name));
     supplement.deferred.retain(|name| header.namespaces.contains(name));
     let mut all = BTreeMap::from_iter(
         all.into_iter()
             .filter(|info| !info.name.is_system() && info.phase != Phase::Deleting)
             .map(|info| (info.name.clone(), info)),
     );
-    let mut output = Output::create(args, &header)?;
+    let mut output = files::create(args, &header, client.routing().founding().as_ref())?;
     // A lower count must make room on a full volume.
-    output.prune(args)?;
+    files::prune(args, &output.path)?;
     let writer =
         Writer::new(BufWriter::new(output.file.try_clone()?), &header, &supplement).map_err(failed(&output.path))?;
     let mut doubts = Vec::new();
@@ -76,18 +75,10 @@ pub(super) async fn run(client: &Client, args: &SaveSnapshot, printer: Printer) 
     }
     let mut listing = saver.listing;
     listing.file_bytes = saver.writer.finish().map_err(failed(&output.path))?;
-    saver.doubts.iter().for_each(|doubt| say(format!("warning: {doubt}")));
-    if !saver.doubts.is_empty() && !args.local {
-        output.mark_incomplete();
-        output.complete()?;
-        output.prune(args)?;
-        let place = if args.file == *"-" { "the pipe".into() } else { output.path.display().to_string() };
-        let doubts = some_of(&saver.doubts);
-        return Err(Failure::incomplete(format!(
-            "the snapshot is incomplete: {doubts}; {place} has what could be saved"
-        )));
+    if let Err(incomplete) = completeness::publish("snapshot", &mut output, &saver.doubts, args.local)? {
+        files::prune(args, &output.path)?;
+        return Err(incomplete);
     }
-    output.complete()?;
     if args.namespaces.is_empty() {
         all.keys()
             .for_each(|name| say(format!("{name} is left out, because it was not complete when the save began")));
@@ -97,7 +88,7 @@ pub(super) async fn run(client: &Client, args: &SaveSnapshot, printer: Printer) 
             say(format!("warning: the snapshot is whole, but the cluster could not note it: {error}"));
         }
     }
-    output.prune(args)?;
+    files::prune(args, &output.path)?;
     if args.file == *"-" {
         say(listing.render("saved"));
         return Ok(());
@@ -233,8 +224,6 @@ fn late_gap(saved: &SavedNamespace, holders: Result<Vec<NodeId>, ClientError>) -
             missing_late_writes(&saved.name, &holders)
         }
         Err(_) if saved.may_lack.is_empty() => None,
-        Err(error) => {
-            Some(format!("{} may lack late writes, because the check for them failed: {error}", saved.name))
-        }
+        Err(error) => Some(failed_check(&saved.name, &error)),
     }
 }

@@ -16,7 +16,7 @@ use duet_routing::Routed;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::{Source, ask, unexpected};
-use crate::switches::missing_late_writes;
+use crate::{completeness::may_lack_writes, switches::missing_late_writes};
 
 /// After so many failures, a node gets no questions that only help to choose.
 const FAILURES: u32 = 3;
@@ -57,12 +57,11 @@ pub(super) fn most_telling(errors: Vec<ClientError>) -> ClientError {
     errors.into_iter().max_by_key(|error| (error.cluster().is_some(), error.is_denied())).unwrap_or_else(unexpected)
 }
 
-/// Names the members whose acknowledged writes a saved namespace may lack. With two copies, each write of one missing member is
-/// also on a covered one.
+/// Names the members whose acknowledged writes a saved namespace may lack.
 pub(super) fn missing_writes(saved: &SavedNamespace, copies: u32) -> Option<String> {
     // A strong capture without a quorum covers only its source, and the user has accepted that.
     let is_local = saved.mode == Mode::Strong && saved.covers.iter().all(|node| *node == saved.source);
-    let lacks_writes = !is_local && saved.may_lack.len() >= copies.max(1) as usize;
+    let lacks_writes = !is_local && may_lack_writes(saved.may_lack.len(), copies);
     lacks_writes.then(|| format!("{} may lack writes of {}", saved.name, nodes(&saved.may_lack)))
 }
 
@@ -182,7 +181,7 @@ impl<'a> Sources<'a> {
         }
         if saved.mode == Mode::Strong && !self.local {
             // The capture has the whole log, so these members have late writes. The caller has asked for those of earlier switches.
-            let has_gap = saved.epoch > info.epoch && saved.may_lack.len() >= info.copies as usize;
+            let has_gap = saved.epoch > info.epoch && may_lack_writes(saved.may_lack.len(), info.copies);
             return missing_late_writes(name, &saved.may_lack).filter(|_| has_gap);
         }
         // During a move, earlier writes may have fewer copies.

@@ -160,8 +160,8 @@ pub fn run_unconfirmed_snapshot(seed: u64, planted: Option<Bug>) -> Result<(), F
         // The export continues after the correction of the TTLs. Its first half still has the early times.
         run.world.heal().await?;
         until(async || duet(&operator, &["export", "passes"], folder.path().join("new.jsonl"), None).await).await?;
-        let begun = std::fs::read(&export).map_err(text)?;
-        std::fs::write(&export, &begun[..begun.len() / 2]).map_err(text)?;
+        let begun = std::fs::read(export.with_added_extension("incomplete")).map_err(text)?;
+        std::fs::write(export.with_added_extension("partial"), &begun[..begun.len() / 2]).map_err(text)?;
         warns(&["export", "passes", "--resume"]).await?;
 
         let file = snapshot.display().to_string();
