@@ -132,12 +132,35 @@ pub fn moment(ms: u64) -> String {
     format!("{year}-{month:02}-{day:02} {:02}:{:02}:{:02}", of_day / 3600, of_day / 60 % 60, of_day % 60)
 }
 
+/// Escapes bytes into a line of text without tabs. Options with `--escaped` read it back.
+#[must_use]
+pub fn escape(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match c {
+                '\\' => text.push_str("\\\\"),
+                '\t' => text.push_str("\\t"),
+                '\n' => text.push_str("\\n"),
+                '\r' => text.push_str("\\r"),
+                // At the beginning of a file, a reader would skip the mark.
+                c if c.is_control() || c == '\u{feff}' => {
+                    let mut utf8 = [0; 4];
+                    c.encode_utf8(&mut utf8).bytes().for_each(|b| text.push_str(&format!("\\x{b:02x}")));
+                }
+                c => text.push(c),
+            }
+        }
+        chunk.invalid().iter().for_each(|b| text.push_str(&format!("\\x{b:02x}")));
+    }
+    text
+}
+
 /// Returns a key in quotes, for messages. Bytes that are no text are escaped, and a long key is cut.
 #[must_use]
 pub fn quoted(key: &[u8]) -> String {
     const SHOWN: usize = 80;
-    let text = std::str::from_utf8(key)
-        .map_or_else(|_| key.escape_ascii().to_string(), |text| text.escape_debug().to_string());
+    let text = escape(key).replace('"', "\\x22");
     let rest = if text.chars().count() > SHOWN { "…" } else { "" };
     format!("\"{}{rest}\"", text.chars().take(SHOWN).collect::<String>())
 }

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal, Write};
 
 pub use duet_proto::readable::{count, counted, left, moment, size, span};
 pub use duet_report::table;
+use duet_report::text::{escape, harmless};
 use serde::Serialize;
 
 use crate::{args::Output, failure::Failure};
@@ -43,12 +44,24 @@ impl Printer {
         self.bytes(text.as_bytes())
     }
 
-    /// Writes bytes unchanged.
+    /// Writes bytes. Only a terminal gets them changed: without control sequences.
     ///
     /// # Errors
     /// If standard output cannot be written.
     pub fn bytes(self, bytes: &[u8]) -> Result<(), Failure> {
         self.more(bytes).map(drop)
+    }
+
+    /// Writes a single value and a newline. A pipe gets the value unchanged.
+    ///
+    /// # Errors
+    /// If standard output cannot be written.
+    pub fn value(self, value: &[u8]) -> Result<(), Failure> {
+        if on_terminal() && !str::from_utf8(value).is_ok_and(|text| harmless(text) == text) {
+            say("the value is not plain text, so it is shown with escapes; a pipe gets it unchanged");
+            return self.bytes((escape(value) + "\n").as_bytes());
+        }
+        self.bytes(&[value, b"\n"].concat())
     }
 
     /// Writes a part of a long answer. Returns `false` if the reader has closed the pipe, as `head`
@@ -57,6 +70,14 @@ impl Printer {
     /// # Errors
     /// If standard output cannot be written for another reason.
     pub fn more(self, bytes: &[u8]) -> Result<bool, Failure> {
+        if on_terminal() { self.raw(harmless(&String::from_utf8_lossy(bytes)).as_bytes()) } else { self.raw(bytes) }
+    }
+
+    /// Like [`Printer::more`], but a terminal gets the bytes unchanged, too.
+    ///
+    /// # Errors
+    /// If standard output cannot be written.
+    pub fn raw(self, bytes: &[u8]) -> Result<bool, Failure> {
         if SILENT.get() {
             return Ok(true);
         }
@@ -91,5 +112,5 @@ pub fn say(text: impl AsRef<str>) {
         return;
     }
     // There is no other place to report that standard error is closed.
-    let _ = writeln!(io::stderr().lock(), "{}", text.as_ref());
+    let _ = writeln!(io::stderr().lock(), "{}", harmless(text.as_ref()));
 }

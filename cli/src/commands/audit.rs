@@ -133,7 +133,7 @@ fn render(number: u64, event: &AuditEvent) -> String {
     );
     // Keys and names come from clients, and must not move the terminal's cursor.
     line.chars()
-        .map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() })
+        .map(|c| if c.is_control() { duet_report::text::escape(c.to_string().as_bytes()) } else { c.to_string() })
         .chain(["\n".into()])
         .collect()
 }

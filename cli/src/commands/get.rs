@@ -1,12 +1,10 @@
 //! `duet get`: reads a value of any type.
 
-use std::io::{self, IsTerminal};
-
 use bytes::Bytes;
 use duet_cli_common::{
     entries::{Row, next_item},
     failure::Failure,
-    output::{Printer, moment, say, span},
+    output::{Printer, moment, span},
     reading::{aged, missing, tell_age},
 };
 use duet_client::{ActionResult, Client, ClientError, Element, Error, KeyRange, Kind, Namespace, Value};
@@ -58,17 +56,10 @@ pub(super) async fn run(client: &Client, args: &Get, printer: Printer) -> Result
     }
     let stamp = row.version.unwrap_or_default();
     let Text(value) = row.value.or(row.counter).unwrap_or_default();
-    let mut bytes = if args.version { format!("{stamp}\t").into_bytes() } else { Vec::new() };
-    if !args.raw && io::stdout().is_terminal() && moves_cursor(&value) {
-        say("the value has control characters, so it is shown with escapes; --raw prints it unchanged");
-        bytes.extend(escape(&value).bytes());
-    } else {
-        bytes.extend_from_slice(&value);
+    if args.version {
+        printer.bytes(format!("{stamp}\t").as_bytes())?;
     }
-    if !args.raw {
-        bytes.push(b'\n');
-    }
-    printer.bytes(&bytes)
+    if args.raw { printer.raw(&value).map(drop) } else { printer.value(&value) }
 }
 
 /// Prints the facts about a key. A typed value has no single version.
@@ -111,18 +102,4 @@ async fn details(namespace: &Namespace, key: Bytes, printer: Printer) -> Result<
 
 fn absent(namespace: &Namespace, key: &[u8]) -> Failure {
     missing(namespace, format!("the key {} does not exist in namespace {}", escape(key), namespace.name()))
-}
-
-/// Returns whether a terminal would take a part of a value for a command.
-fn moves_cursor(value: &[u8]) -> bool {
-    String::from_utf8_lossy(value).replace("\r\n", "\n").contains(|c: char| c.is_control() && c != '\n' && c != '\t')
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn only_lines_and_tabs_reach_a_terminal() {
-        let values = ["two\r\nlines\tand ü\n", "\x1b[2J", "hidden\rshown", "\u{9b}2J"];
-        assert_eq!(values.map(|value| super::moves_cursor(value.as_bytes())), [false, true, true, true]);
-    }
 }

@@ -161,9 +161,7 @@ async fn run_map(value: Value<'_>, args: &Map, printer: Printer) -> Result<(), F
                 rows.push(Row::element(field, Some(found.value), version(found.stamp)));
             }
             match &rows[..] {
-                [Row { field_value: Some(Text(text)), .. }] if !printer.json() => {
-                    printer.bytes(&[&text[..], b"\n"].concat())
-                }
+                [Row { field_value: Some(Text(text)), .. }] if !printer.json() => printer.value(text),
                 _ => printer.answer(&aged(&value.namespace, listed(Kind::Map, value.key, &rows, false)), || {
                     rows.iter().map(line).collect()
                 }),

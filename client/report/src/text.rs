@@ -4,10 +4,11 @@
 //!   `\xNN` for other control characters, byte order marks and bytes that are not UTF-8.
 //! - [`Text`], for JSON: a string if the bytes are UTF-8, otherwise an object `{"base64": "…"}`.
 
-use std::fmt;
+use std::{borrow::Cow, fmt};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+pub use duet_proto::readable::escape;
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{self, Error as _, MapAccess, SeqAccess, Visitor},
@@ -18,28 +19,18 @@ use serde::{
 #[error("{0:?} is not a valid escape; use \\\\, \\t, \\n, \\r or \\xNN")]
 pub struct InvalidEscape(String);
 
-/// Escapes bytes into a line of text without tabs. [`unescape`] reverses it.
+/// Returns text that a terminal only shows. Lines and tabs stay. Other control characters get the escapes of JSON, so a JSON
+/// document keeps its meaning.
 #[must_use]
-pub fn escape(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                '\\' => text.push_str("\\\\"),
-                '\t' => text.push_str("\\t"),
-                '\n' => text.push_str("\\n"),
-                '\r' => text.push_str("\\r"),
-                // At the beginning of a file, a reader would skip the mark.
-                c if c.is_control() || c == '\u{feff}' => {
-                    let mut utf8 = [0; 4];
-                    c.encode_utf8(&mut utf8).bytes().for_each(|b| text.push_str(&format!("\\x{b:02x}")));
-                }
-                c => text.push(c),
-            }
-        }
-        chunk.invalid().iter().for_each(|b| text.push_str(&format!("\\x{b:02x}")));
+pub fn harmless(text: &str) -> Cow<'_, str> {
+    let acts =
+        |(at, c): (usize, char)| c.is_control() && !matches!(c, '\n' | '\t') && !text[at..].starts_with("\r\n");
+    if !text.char_indices().any(acts) {
+        return text.into();
     }
-    text
+    text.char_indices()
+        .map(|(at, c)| if acts((at, c)) { format!("\\u{:04x}", u32::from(c)) } else { c.into() })
+        .collect()
 }
 
 /// Converts escaped text to bytes. Bytes outside escapes stay as they are.
@@ -252,6 +243,12 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn only_lines_and_tabs_reach_a_terminal() {
+        assert_eq!(harmless("two\r\nlines\tand ü\n"), "two\r\nlines\tand ü\n");
+        assert_eq!(harmless("\x1b[2J hidden\rshown \u{9b}2J"), r"\u001b[2J hidden\u000dshown \u009b2J");
+    }
 
     proptest! {
         #[test]

@@ -28,11 +28,7 @@ pub(crate) fn json(event: &AuditEvent) -> Vec<u8> {
 /// Returns a key as text, with the escapes of `duet --escaped`.
 #[must_use]
 pub fn escaped(key: &[u8]) -> String {
-    let mut text = String::with_capacity(key.len().min(KEY_BYTES));
-    for chunk in key[..key.len().min(KEY_BYTES)].utf8_chunks() {
-        text += &chunk.valid().replace('\\', "\\\\");
-        text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
-    }
+    let text = duet_proto::readable::escape(&key[..key.len().min(KEY_BYTES)]);
     if key.len() > KEY_BYTES { text + "…" } else { text }
 }
 
@@ -105,6 +101,7 @@ pub fn describe(admin: &Admin) -> (&'static str, Option<String>) {
         Admin::CreateNamespace { mode, .. } => ("create namespace", mode.to_string()),
         Admin::DeleteNamespace { .. } => ("delete namespace", String::new()),
         Admin::SetMembers { members, .. } => ("set members", ids(members)),
+        Admin::SetCopies { copies: 0, .. } => ("set copies", "auto".into()),
         Admin::SetCopies { copies, .. } => ("set copies", copies.to_string()),
         Admin::SwitchMode { to, without, .. } if without.is_empty() => ("switch", format!("to {to}")),
         Admin::SwitchMode { to, without, .. } => ("switch", format!("to {to}, without {}", ids(without))),
@@ -177,6 +174,7 @@ pub fn describe_setting(group: SettingGroup, new: &NamespaceSettings) -> (&'stat
         SettingGroup::Pin => return (if new.pinned { "pin" } else { "unpin" }, None),
         SettingGroup::Protection => return (if new.protected { "protect" } else { "unprotect" }, None),
         SettingGroup::Deferral => ("set deferred", if new.deferred { "on" } else { "off" }.into()),
+        SettingGroup::Copies => ("set copies", if new.one_copy { "1" } else { "auto" }.into()),
         SettingGroup::History => {
             let kept = match new.retention {
                 Some(Retention::Millis(ms)) => span(ms),
