@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Entry, KeyRange, KeyScan, LeaseId, Meta, Mode, Op, Outcome, Revisions, WayInBug,
+    Action, ActionResult, Entry, KeyRange, KeyScan, LeaseId, Meta, Mode, Op, Outcome, Revisions, WayInBug, lock_key,
 };
 use tokio::time::sleep;
 
@@ -52,10 +52,9 @@ pub(super) fn key(prefix: &Bytes, lease: LeaseId) -> Bytes {
     [&prefix[..], lease.to_string().as_bytes()].concat().into()
 }
 
-/// Returns the lease that a key names after the prefix. Clients of etcd write no leading zeros.
+/// Returns the lease that a key names right after the prefix.
 fn named_lease(prefix: &Bytes, key: &[u8]) -> Option<LeaseId> {
-    let digits = str::from_utf8(key.get(prefix.len()..)?).ok()?;
-    u64::from_str_radix(digits, 16).ok().map(LeaseId)
+    lock_key::split(key).filter(|(name, _)| name == prefix).map(|(_, lease)| lease)
 }
 
 /// Returns the places of all processes that hold a lock or wait for it, and the mode of the namespace that has answered.
@@ -66,7 +65,7 @@ pub(super) async fn all(
     keys_only: bool,
 ) -> Result<(Vec<Place>, Mode), ClientError> {
     let bound = |digit: u8| Bytes::from([&prefix[..], &[digit]].concat());
-    let range = KeyRange { start: bound(b'0'), end: Some(bound(b'g')) };
+    let range = KeyRange { start: bound(lock_key::FIRST_BYTE), end: Some(bound(b'g')) };
     let folders = KeyScan { range, folders_after: Some(prefix.len() as u32), ..KeyScan::default() };
 
     let mut rest = Some(folders.range.clone());
