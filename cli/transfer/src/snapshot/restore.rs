@@ -7,7 +7,7 @@ use duet_cli_common::{
     failure::Failure,
     output::{Printer, say},
 };
-use duet_client::{Admin, Client, ClientError};
+use duet_client::{Admin, Class, Client, ClientError};
 use duet_proto::{
     Error, Level, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Query, RightsTable, content,
     enrolment::EnrolmentAdmin,
@@ -59,7 +59,9 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
         );
         return Err(Failure { message, ..Error::NamespaceExists { name: (*name).clone() }.into() });
     }
+    let is_foreign = !taken.is_empty() && is_of_another_cluster(client, &header, input.supplement()).await?;
     let mut restorer = Restorer {
+        is_foreign,
         client,
         admin,
         args,
@@ -86,6 +88,17 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
     Ok(())
 }
 
+/// Returns whether a snapshot has another cluster's name or authority.
+async fn is_of_another_cluster(client: &Client, header: &Header, saved: &Supplement) -> Result<bool, ClientError> {
+    let authority = match ask(&client.admin(), None, SnapshotRequest::Supplement).await {
+        Ok(SnapshotAnswer::Supplement(own)) => own.authority,
+        Err(error) if error.needs_upgrade() => None,
+        other => return Err(other.err().unwrap_or_else(unexpected)),
+    };
+    let has_other_authority = authority.zip(saved.authority).is_some_and(|(own, saved)| own != saved);
+    Ok(has_other_authority || client.topology().await?.cluster != header.cluster)
+}
+
 fn check_present(args: &RestoreSnapshot, is_present: impl Fn(&NamespaceName) -> bool) -> Result<(), Failure> {
     let missing = args.namespaces.iter().find(|name| !is_present(name));
     missing.map_or(Ok(()), |name| {
@@ -101,6 +114,8 @@ struct Restorer<'a> {
     args: &'a RestoreSnapshot,
     header: &'a Header,
     existing: BTreeMap<NamespaceName, NamespaceInfo>,
+    /// Whether the file comes from another cluster, whose revisions mean other changes.
+    is_foreign: bool,
     /// Whether the cluster is below feature level 5, and the file may have answers.
     drops_answers: bool,
     has_dropped_answers: bool,
@@ -130,13 +145,14 @@ impl Restorer<'_> {
         let mut listing = Listing { file_bytes: input.size(), ..Listing::new(&self.args.file, self.header) };
         for (done, new) in loaded.iter().enumerate() {
             self.publish(new.clone()).await.map_err(|error| {
-                Failure::from(error).context(format!(
-                    "{done} of {} namespaces are restored, up to {}",
-                    loaded.len(),
-                    new.name
-                ))
+                let next = if error.class() == Class::Unknown { "and perhaps" } else { "up to" };
+                let progress = format!("{done} of {} namespaces are restored, {next} {}", loaded.len(), new.name);
+                Failure::from(error).context(progress)
             })?;
             listing.add(&new.name, &new.saved, new.contents);
+        }
+        for new in loaded.iter().filter(|new| input.supplement().one_copy.contains(&new.saved.name)) {
+            self.client.admin().set_copies(new.name.as_str(), 1).await?;
         }
         for new in loaded.iter().filter(|new| new.name == new.saved.name) {
             if input.supplement().deferred.contains(&new.name) {
@@ -192,7 +208,7 @@ impl Restorer<'_> {
     }
 
     /// Loads one namespace. Returns `None` if the save has abandoned it.
-    async fn load(&mut self, saved: SavedNamespace, input: &mut Input) -> Result<Option<Publication>, Failure> {
+    async fn load(&mut self, mut saved: SavedNamespace, input: &mut Input) -> Result<Option<Publication>, Failure> {
         let id = self.reserve().await?;
         let name = self.args.rename.as_ref().unwrap_or(&saved.name).clone();
         if let Some(present) = self.existing.get(&name).filter(|present| present.mode != saved.mode) {
@@ -200,6 +216,13 @@ impl Restorer<'_> {
                 saved.check_mode(&name, present.mode)?;
             }
             say(format!("{name} becomes {}, as it was saved", saved.mode));
+        }
+        let replaces_other_history = self.existing.contains_key(&name) && (self.is_foreign || name != saved.name);
+        if replaces_other_history && saved.timeline.history_from.is_some() {
+            say(format!(
+                "the history of {name} begins anew, because its clients know other changes by the same revisions"
+            ));
+            saved.timeline.give_up_history(saved.timeline.revision);
         }
         let place = SnapshotRequest::Place {
             name: name.clone(),
