@@ -13,18 +13,19 @@ use duet_cli_common::{
     files::quoted,
 };
 
-use super::{failed, places::Places};
+use super::{admin::local_endpoint, failed, places::Places};
 use crate::{config::Resolved, daemon::STATE_DIRECTORY, probe::probe};
 
 /// The time for a started node to reach a majority.
 const START_TIME: Duration = Duration::from_secs(60);
 const DROP_INS: &str = "/etc/systemd/system/duetd.service.d";
+const SNAPSHOT_TIMER: &str = "duet-snapshot.timer";
+const SNAPSHOT_DROP_INS: &str = "/etc/systemd/system/duet-snapshot.service.d";
+const SNAPSHOT_KEY: &str = "/etc/duet/snapshot.key";
 
 /// Returns the last line of the summary.
 pub(super) fn start(config: &Resolved, places: &Places, only_advise: bool) -> Result<String, Failure> {
-    let has_unit =
-        places.owner.is_some() && Path::new("/run/systemd/system").exists() && systemctl(&["cat", "duetd"]).is_ok();
-    if !has_unit {
+    if !has_unit(places, "duetd") {
         let user = if places.owner.is_some() { "setpriv --reuid duet --regid duet --init-groups " } else { "" };
         return Ok(format!(
             "If it does not run yet, start it with: {user}duetd --config {}",
@@ -57,11 +58,49 @@ fn allow_data_dir(data_dir: &Path) -> Result<(), Failure> {
     if data_dir.starts_with(STATE_DIRECTORY) {
         return Ok(());
     }
-    let escaped =
-        data_dir.to_string_lossy().replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n").replace('%', "%%");
+    let escaped = in_unit(data_dir).replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
     let text = format!("[Unit]\nRequiresMountsFor=\"{escaped}\"\n\n[Service]\nReadWritePaths=\"{escaped}\"\n");
-    let path = Path::new(DROP_INS).join("data-dir.conf");
-    fs::create_dir_all(DROP_INS).and_then(|()| fs::write(&path, text)).map_err(about(&path))?;
+    write_drop_in(DROP_INS, "data-dir.conf", &text)
+}
+
+/// Lets the timer save snapshots of the cluster with the certificate of this node, which the node renews. Returns a line for the
+/// summary.
+pub(super) fn schedule_snapshots(
+    config: &Resolved,
+    places: &Places,
+    only_advise: bool,
+) -> Result<Option<String>, Failure> {
+    if !has_unit(places, SNAPSHOT_TIMER) {
+        return Ok(None);
+    }
+    // The operator may have given the timer a key of its own.
+    if !Path::new(SNAPSHOT_KEY).exists() {
+        let [ca, cert, key] = [&config.tls.ca, &config.tls.cert, &config.tls.key].map(|path| in_unit(path));
+        let endpoint = local_endpoint(config).replace('%', "%%");
+        let text = format!(
+            "[Service]\nEnvironment=DUET_ENDPOINTS={endpoint}\nLoadCredential=\nLoadCredential=ca.pem:{ca}\n\
+             LoadCredential=snapshot.pem:{cert}\nLoadCredential=snapshot.key:{key}\n"
+        );
+        write_drop_in(SNAPSHOT_DROP_INS, "node.conf", &text)?;
+    }
+
+    // A timer that is only enabled begins at the next boot.
+    systemctl(if only_advise { &["enable", SNAPSHOT_TIMER] } else { &["enable", "--now", SNAPSHOT_TIMER] })?;
+    Ok(Some("  snapshots      every six hours, in /var/lib/duet-snapshots; copy them to another machine".into()))
+}
+
+fn has_unit(places: &Places, name: &str) -> bool {
+    places.owner.is_some() && Path::new("/run/systemd/system").exists() && systemctl(&["cat", name]).is_ok()
+}
+
+/// Returns a path without the specifiers of systemd.
+fn in_unit(path: &Path) -> String {
+    path.to_string_lossy().replace('%', "%%")
+}
+
+fn write_drop_in(folder: &str, name: &str, text: &str) -> Result<(), Failure> {
+    let path = Path::new(folder).join(name);
+    fs::create_dir_all(folder).and_then(|()| fs::write(&path, text)).map_err(about(&path))?;
     systemctl(&["daemon-reload"])
 }
 
