@@ -255,7 +255,7 @@ fn protect_defer_and_rewind(duet: &mut Released) -> Result<()> {
     duet.run("put stock price 4")?;
     let earlier = duet.json("get stock price --details")?["revision"].take();
     duet.run("put stock price 5")?;
-    duet.run(&format!("rewind stock --to {earlier} --yes"))?;
+    duet.run(&format!("rewind stock --to {earlier} --state rewind"))?;
     duet.prints("get stock price", "4\n")?;
 
     duet.run("ns protect stock")?;
