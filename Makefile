@@ -137,7 +137,7 @@ test-programs: deps
 
 # The last release, from the repository's history. It shares the compiled dependencies of `make build`, so it gets the present
 # profiles. Its own crates differ in one setting, so that Cargo tells them from the present ones.
-RELEASED ?= 43d9c61
+RELEASED ?= caec20c
 RELEASED_BUILD := $(CARGO_TARGET_DIR)/released/$(RELEASED)
 export DUET_RELEASED_BIN_DIR ?= $(RELEASED_BUILD)/debug
 $(RELEASED_BUILD)/debug/duet:

@@ -20,7 +20,7 @@ SCRIPTS = ROOT / "packaging/kubernetes"
 UPGRADE = f'"$HELM" upgrade duet "{SCRIPTS}/chart"'
 RENEW = f'"{SCRIPTS}/certificates"'
 RESTART = f'"{SCRIPTS}/restart"'
-RELEASED = "43d9c61"
+RELEASED = "caec20c"
 # The last release whose chart has rolling updates.
 ROLLING = "d9fd985"
 pod.PATIENCE = 240

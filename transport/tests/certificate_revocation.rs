@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::common::{World, address, ip, until};
+use crate::common::{World, address, ip};
 use crate::company::{Authority, BOTH, NODE, load, refused};
 use duet_transport::{ConnectError, Connector, Issued, Refusal, Revoked, Tls, TlsError, Validity};
 
@@ -56,7 +56,6 @@ async fn admitted(company: &Company, list: impl AsRef<[u8]>, clients: &[&Tls]) -
         }
     }
     drop(node);
-    until("the node has ended", || true).await;
     admitted
 }
 

@@ -15,6 +15,14 @@ use serde_json::Value;
 
 use crate::commands::{refuse, succeed};
 
+/// The released commits, oldest first. Each has a folder, with all the files of the one before it.
+const RELEASES: [&str; 5] = ["9ddd992", "f683ca4", "d9fd985", "43d9c61", "caec20c"];
+
+/// Returns whether the folder of a release is that of this commit, or of a later one.
+fn is_since(release: &Path, first: &str) -> bool {
+    RELEASES.iter().skip_while(|commit| **commit != first).any(|commit| release.ends_with(commit))
+}
+
 /// The records of an export. Each has its key, and an object with its other fields.
 type Records = BTreeMap<String, Value>;
 
@@ -31,7 +39,12 @@ fn records(lines: &str) -> Result<Records> {
 
 fn export(cluster: &Cluster, namespace: &str) -> Result<Records> {
     let output = cluster.duet(None, &["export", namespace, "-"])?.output()?;
-    ensure!(output.status.success(), "export {namespace}: {}", String::from_utf8_lossy(&output.stderr));
+    // An export is incomplete while late writes are missing. The callers compare its records.
+    ensure!(
+        matches!(output.status.code(), Some(0 | 5)),
+        "export {namespace}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     records(std::str::from_utf8(&output.stdout)?)
 }
 
@@ -74,7 +87,7 @@ fn ask(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
 /// Checks that positions, revisions and timestamps of a release are still valid. The first release has
 /// none.
 fn continues(cluster: &Cluster, release: &Path) -> Result<()> {
-    if !release.join("watch.state").exists() {
+    if !is_since(release, "f683ca4") {
         return Ok(());
     }
     let state = cluster.path("watch.state");
@@ -95,7 +108,10 @@ fn continues(cluster: &Cluster, release: &Path) -> Result<()> {
 /// Compares the entries that etcd clients see in the namespace `default` with those that the
 /// release has shown.
 fn etcd(client: &Port, release: &Path) -> Result<()> {
-    let Ok(expected) = fs::read_to_string(release.join("etcd.json")) else { return Ok(()) };
+    if !is_since(release, "f683ca4") {
+        return Ok(());
+    }
+    let expected = fs::read_to_string(release.join("etcd.json"))?;
     // JSON has 64-bit numbers as text.
     let entries = |answer: &str| -> Result<Vec<BTreeMap<String, String>>> {
         let answer: Value = serde_json::from_str(answer)?;
@@ -121,7 +137,10 @@ fn with_permissions(document: Value) -> Value {
 }
 /// Checks the rights, the quota and the audit log of a release that has them. etcd clients reach the team's namespace at `port`.
 fn teams(cluster: &mut Cluster, port: &Port, release: &Path) -> Result<()> {
-    let Ok(grants) = fs::read_to_string(release.join("grants.json")) else { return Ok(()) };
+    if !is_since(release, "d9fd985") {
+        return Ok(());
+    }
+    let grants = fs::read_to_string(release.join("grants.json"))?;
     let found = ask(cluster, &["grant", "list"])?;
     ensure!(
         serde_json::from_str::<Value>(&found)? == with_permissions(serde_json::from_str(&grants)?),
@@ -174,7 +193,10 @@ fn measured(cluster: &Cluster, namespace: &str) -> Result<()> {
 
 /// Checks the placement, the pin, the disk quota, the conflicts and the HTTP session of a release that has them.
 fn settings_and_sessions(cluster: &Cluster, api: &Port, release: &Path) -> Result<()> {
-    let Ok(session) = fs::read_to_string(release.join("http-session")) else { return Ok(()) };
+    if !is_since(release, "43d9c61") {
+        return Ok(());
+    }
+    let session = fs::read_to_string(release.join("http-session"))?;
     let answer = get(api, "/v1/ns/carts/keys/by-http", &[("Duet-Session", session.trim())])?;
     ensure!(answer == (200, "mine".into()), "the session reads {answer:?}");
 
@@ -185,6 +207,18 @@ fn settings_and_sessions(cluster: &Cluster, api: &Port, release: &Path) -> Resul
 
     until("the conflict is listed", || Ok(succeed(cluster, "conflicts clash")?.contains("loser")))?;
     until("the later put wins", || Ok(succeed(cluster, "get clash k")? == "winner\n"))
+}
+
+/// Checks the protection and the deferred writes of a release that has them.
+fn deferred_writes(cluster: &Cluster, release: &Path) -> Result<()> {
+    if !is_since(release, "caec20c") {
+        return Ok(());
+    }
+    refuse(cluster, "ns delete stock --yes", 1, "protected")?;
+    until("the sale is booked", || Ok(succeed(cluster, "get stock tea")? == "8\n"))?;
+    until("the price is refused", || Ok(succeed(cluster, "deferred stock --refused")?.contains("3-2")))?;
+    ensure!(succeed(cluster, "get stock price")? == "6\n");
+    Ok(())
 }
 
 /// Unpacks an archive beside a cluster, and returns the folder.
@@ -247,6 +281,7 @@ fn open(release: &Path) -> Result<()> {
     etcd(&client, release)?;
     teams(&mut cluster, &team, release)?;
     settings_and_sessions(&cluster, &api, release)?;
+    deferred_writes(&cluster, release)?;
     // Start all nodes once more, with the data that this build has written.
     for id in cluster.ids() {
         cluster.stop(id)?;
@@ -259,6 +294,7 @@ fn open(release: &Path) -> Result<()> {
     etcd(&client, release)?;
     teams(&mut cluster, &team, release)?;
     settings_and_sessions(&cluster, &api, release)?;
+    deferred_writes(&cluster, release)?;
     for namespace in expected.keys().filter(|name| name.starts_with("typed-")) {
         let sum = cluster.duet(None, &["add", namespace, "visits", "1"])?.output()?;
         ensure!(sum.stdout == b"19\n", "an addition in {namespace}: {sum:?}");
@@ -267,13 +303,13 @@ fn open(release: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Runs a check for each release that has a file.
-fn for_releases_with(file: &str, check: impl Fn(&Path) -> Result<()>) -> Result<()> {
+/// Runs a check for a release, and for each later one.
+fn for_releases_since(first: &str, check: impl Fn(&Path) -> Result<()>) -> Result<()> {
     let folder = duet_processes::root().join("tests/released");
-    let mut releases: Vec<_> = fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?;
-    releases.retain(|release| release.join(file).exists());
-    ensure!(!releases.is_empty(), "no release in tests/released has {file}");
-    releases.iter().try_for_each(|release| check(release).with_context(|| release.display().to_string()))
+    let folders = fs::read_dir(&folder)?.filter(|entry| entry.as_ref().is_ok_and(|entry| entry.path().is_dir()));
+    ensure!(folders.count() == RELEASES.len() && RELEASES.contains(&first), "RELEASES does not list each release");
+    let mut releases = RELEASES.iter().map(|commit| folder.join(commit)).filter(|release| is_since(release, first));
+    releases.try_for_each(|release| check(&release).with_context(|| release.display().to_string()))
 }
 
 fn expect_restored(cluster: &Cluster, release: &Path, tolerance: Duration) -> Result<()> {
@@ -284,12 +320,12 @@ fn expect_restored(cluster: &Cluster, release: &Path, tolerance: Duration) -> Re
 
 #[test]
 fn the_data_of_every_release_can_be_opened() -> Result<()> {
-    for_releases_with("cluster.tar.gz", open)
+    for_releases_since("9ddd992", open)
 }
 
 #[test]
 fn the_snapshot_of_every_release_can_be_restored() -> Result<()> {
-    for_releases_with("snapshot.duet", |release| {
+    for_releases_since("43d9c61", |release| {
         let cluster = Cluster::start(Layout::local(3))?;
         let file = release.join("snapshot.duet");
         ask(&cluster, &["snapshot", "restore", "--ignore-time", file.to_str().context("a path")?])?;
@@ -299,7 +335,7 @@ fn the_snapshot_of_every_release_can_be_restored() -> Result<()> {
 
 #[test]
 fn the_backup_of_every_release_can_be_restored() -> Result<()> {
-    for_releases_with("backup.tar.gz", |release| {
+    for_releases_since("43d9c61", |release| {
         let cluster = Cluster::start(Layout::local(3))?;
         let folder = unpack(&cluster, &release.join("backup.tar.gz"))?.join("backup");
         ask(&cluster, &["restore", folder.to_str().context("a path")?])?;

@@ -7,6 +7,7 @@ pub(crate) mod frames;
 mod limits;
 mod lines;
 mod probes;
+mod restores;
 mod switches;
 
 use std::{
@@ -18,7 +19,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use duet_processes::{EtcdApi, PATIENCE};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::{
     runtime::Runtime,
     time::{Instant, sleep},
@@ -86,5 +87,4 @@ fn post(endpoint: &str, path: &str, document: &Value) -> Result<(u16, Value)> {
 #[test]
 fn a_chunked_answer_is_joined() {
     assert_eq!(whole("3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n"), "abcde");
-    assert_eq!(json!({ "a": 1 }).to_string(), "{\"a\":1}");
 }
