@@ -99,7 +99,7 @@ pub(crate) enum Command {
     Map(Map),
     /// Set the TTL of a key of any type
     Expire(Expire),
-    /// Write a value only if the key is in the expected state (strong namespaces)
+    /// Write a value only if the key is in the expected state, and keep its TTL (strong namespaces)
     Cas(Cas),
     /// Run a transaction from a JSON document (strong namespaces)
     Txn(Txn),

@@ -19,18 +19,22 @@ pub struct NewNamespace {
     pub replicas: Option<u32>,
     /// The members. If it is empty, the cluster chooses them.
     pub members: Vec<NodeId>,
-    /// In eventual mode, the number of members that must sync a write before it is acknowledged.
+    /// In eventual mode, the number of members that must sync a write before it is acknowledged, or
+    /// [`NewNamespace::AUTO_COPIES`].
     pub copies: u32,
 }
 
 impl NewNamespace {
+    /// The default for copies: a write waits for a second member as long as one answers, and is acknowledged alone otherwise.
+    pub const AUTO_COPIES: u32 = 0;
+
     /// Returns a strong namespace on up to three nodes.
     #[must_use]
     pub fn strong() -> NewNamespace {
-        NewNamespace { mode: Mode::Strong, replicas: None, members: Vec::new(), copies: 1 }
+        NewNamespace { mode: Mode::Strong, replicas: None, members: Vec::new(), copies: NewNamespace::AUTO_COPIES }
     }
 
-    /// Returns an eventual namespace on up to three nodes. One member acknowledges a write.
+    /// Returns an eventual namespace on up to three nodes, with [`NewNamespace::AUTO_COPIES`].
     #[must_use]
     pub fn eventual() -> NewNamespace {
         NewNamespace { mode: Mode::Eventual, ..NewNamespace::strong() }
@@ -95,7 +99,10 @@ impl Admin {
     ) -> Result<NamespaceInfo, ClientError> {
         let NewNamespace { mode, replicas, members, copies } = new;
         let name = NamespaceName::new(name)?;
-        self.info(proto::Admin::CreateNamespace { name, mode, replicas, members, copies }).await
+        // Every new namespace with one copy begins with `auto`.
+        let info =
+            self.info(proto::Admin::CreateNamespace { name, mode, replicas, members, copies: copies.max(1) }).await?;
+        if copies == 1 { self.set_copies(info.name.as_str(), 1).await } else { Ok(info) }
     }
 
     /// Returns all namespaces.
@@ -140,7 +147,7 @@ impl Admin {
     /// Changes the number of members of an eventual namespace that must sync a write before it is
     /// acknowledged. This returns when the catalog has the change, and the members follow one by
     /// one. In a strong namespace, a majority syncs each write, and the number takes effect after a
-    /// switch.
+    /// switch. [`NewNamespace::AUTO_COPIES`] returns to the default.
     ///
     /// # Errors
     /// [`ClientError`]; `InvalidRequest` if there are fewer members.

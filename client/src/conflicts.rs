@@ -3,8 +3,8 @@
 use std::{collections::VecDeque, time::Duration};
 
 use duet_proto::{
-    Action, ActionResult, Class, Compare, Conflict, ConflictCause, ConflictId, ConflictScan, Error, Expect, KeyRange,
-    Lifetime, Op, Outcome, RequestOptions, Stamp, limits,
+    Action, ActionResult, Check, Class, Compare, Condition, Conflict, ConflictCause, ConflictId, ConflictScan,
+    Element, Error, Expect, KeyRange, Lifetime, Op, Outcome, RequestOptions, Stamp, TypedAction, limits,
 };
 
 use crate::{ClientError, Namespace, batch::millis, typed::first_value};
@@ -112,22 +112,31 @@ impl Namespace {
     ///
     /// # Errors
     ///
-    /// As [`Namespace::cas`]. `InvalidRequest` if the loser is no plain value, was too large to be kept, or has expired.
+    /// As [`Namespace::cas`]. `InvalidRequest` if the loser is neither a plain value nor the value of a field, was too large to be kept, or has expired.
     pub async fn put_back(&self, conflict: &Conflict, expect: Option<Expect>) -> Result<Stamp, ClientError> {
         let key = &conflict.key;
         let expect = match expect {
             Some(expect) => expect,
             None => self.winning_state(conflict).await?,
         };
+        let (condition, look) = match rival_element(conflict) {
+            Some(element) => {
+                let check = match expect {
+                    Expect::Absent => Check::Absent,
+                    Expect::Present => Check::Present,
+                    Expect::Stamp(stamp) => Check::Version(stamp),
+                };
+                (Condition::on(element.clone(), check), Action::Typed(TypedAction::Get(element)))
+            }
+            None => (
+                Compare { key: key.clone(), expect }.into(),
+                Action::Read { range: KeyRange::key(key.clone()), limit: 1, keys_only: true },
+            ),
+        };
         let actions = vec![
-            Action::If {
-                conditions: vec![Compare { key: key.clone(), expect }.into()],
-                at_start: false,
-                then: 1,
-                otherwise: 1,
-            },
+            Action::If { conditions: vec![condition], at_start: false, then: 1, otherwise: 1 },
             self.repetition(conflict).await?,
-            Action::Read { range: KeyRange::key(key.clone()), limit: 1, keys_only: true },
+            look,
         ];
         let options = RequestOptions { compares_locally: true, ..RequestOptions::default() };
         let mut done = match self.handle.run_with(Op::Batch { actions }, &options).await?.outcome {
@@ -171,7 +180,8 @@ impl Namespace {
     }
 
     /// Returns the action that repeats the loser of a conflict.
-    async fn repetition(&self, Conflict { key, cause, loser, .. }: &Conflict) -> Result<Action, ClientError> {
+    async fn repetition(&self, conflict: &Conflict) -> Result<Action, ClientError> {
+        let Conflict { key, cause, loser, .. } = conflict;
         let lifetime = match loser.deadline_ms {
             Some(deadline_ms) => Lifetime::Millis(millis(self.time_until(deadline_ms).await?)),
             None => Lifetime::Unlimited,
@@ -180,7 +190,13 @@ impl Namespace {
             _ if *cause == ConflictCause::TwoTypes => {
                 "the key has kept both values; delete the key, and write one of them again"
             }
-            _ if loser.element.is_some() => {
+            Some(value)
+                if !loser.truncated
+                    && let Some(element) = rival_element(conflict) =>
+            {
+                return Ok(Action::Typed(TypedAction::Put(element, value)));
+            }
+            _ if loser.element.is_some() && *cause != ConflictCause::Concurrent => {
                 "it is a part of a counter, a set or a map; if it is still wanted, add it again, \
                  with its id if it had one"
             }
@@ -191,4 +207,10 @@ impl Namespace {
         };
         Err(Error::InvalidRequest { why: format!("this write cannot be put back: {why}") }.into())
     }
+}
+
+/// Returns the field or the counter of a conflict between two of its values.
+fn rival_element(Conflict { key, cause, loser, .. }: &Conflict) -> Option<Element> {
+    let (kind, name) = loser.element.clone().filter(|_| *cause == ConflictCause::Concurrent)?;
+    Some(Element { key: key.clone(), kind, name })
 }

@@ -11,8 +11,8 @@ use crate::{ClientError, Namespace, batch::millis};
 impl Namespace {
     /// Lets a key of any type end after this time. With `None`, it stays. Returns `false` if the key does not exist.
     ///
-    /// A plain key gets a new version, and leaves its lease. In an eventual namespace, its value is read and written again.
-    /// Like any put, that can replace a value that another client writes at the same time.
+    /// A plain key gets a new version, and leaves its lease. The change concerns only the value that the member has: it
+    /// never wins against a put or a delete that it has not seen.
     ///
     /// # Errors
     /// As [`Namespace::put`]. It needs the rights to read and to write the key.
@@ -28,25 +28,22 @@ impl Namespace {
             return self.batch().expire(key, lifetime).run().await.map(|_| true);
         }
         let lifetime = lifetime.map_or(Lifetime::Unlimited, |time| Lifetime::Millis(millis(time)));
-        match self.expire_plain(key.clone(), lifetime).await {
-            // The namespace was switched just then.
-            Err(ClientError::Cluster(Error::Unsupported { .. })) => self.expire_plain(key, lifetime).await,
-            result => result,
+        let change = Action::Update { key: key.clone(), value: None, lifetime: Some(lifetime) };
+        match self.repeatable(false).call(Op::Batch { actions: vec![change] }).await {
+            Err(ClientError::Cluster(Error::CompareFailed { .. })) => Ok(false),
+            Err(ClientError::Cluster(Error::Unsupported { .. } | Error::InvalidRequest { .. }))
+                if self.handle.mode() == Some(Mode::Eventual) =>
+            {
+                self.put_again(key, lifetime).await
+            }
+            result => result.map(|_| true),
         }
     }
 
-    async fn expire_plain(&self, key: Bytes, lifetime: Lifetime) -> Result<bool, ClientError> {
-        let (mode, action) = match self.handle.mode() {
-            Some(Mode::Eventual) => match self.get(key.clone()).await? {
-                Some(found) => (Mode::Eventual, Action::Put { key, value: found.value, lifetime }),
-                None => return Ok(false),
-            },
-            _ => (Mode::Strong, Action::Update { key, value: None, lifetime: Some(lifetime) }),
-        };
-        let op = Op::Batch { actions: vec![action] };
-        match self.repeatable(false).handle.run_if(Precondition::mode(mode), op).await {
-            Err(ClientError::Cluster(Error::CompareFailed { .. })) => Ok(false),
-            result => result.map(|_| true),
-        }
+    /// Changes a TTL through a member of 0.4.0, during the upgrade of a cluster.
+    async fn put_again(&self, key: Bytes, lifetime: Lifetime) -> Result<bool, ClientError> {
+        let Some(found) = self.get(key.clone()).await? else { return Ok(false) };
+        let op = Op::Batch { actions: vec![Action::Put { key, value: found.value, lifetime }] };
+        self.repeatable(false).handle.run_if(Precondition::mode(Mode::Eventual), op).await.map(|_| true)
     }
 }

@@ -26,6 +26,8 @@ pub struct Settings {
     pub protected: bool,
     /// Whether a member without a quorum may defer the strong writes that allow it.
     pub deferred: bool,
+    /// Whether it has chosen one copy in place of [`AUTO_COPIES`](crate::NewNamespace::AUTO_COPIES).
+    pub one_copy: bool,
     /// The rules by which it is placed.
     pub placement: Placement,
 }
@@ -146,6 +148,7 @@ impl Settings {
             pinned: settings.pinned,
             protected: settings.protected,
             deferred: settings.deferred,
+            one_copy: settings.one_copy,
             placement: settings.placement(),
         }
     }

@@ -204,7 +204,7 @@ impl Candidate {
         let stamp = self.stamp;
         if self.is_end {
             let goes_on = record.stamp == stamp && record.body.deadline().is_some();
-            let has_ended = row::is_life(&key) && !goes_on || record == Record::tombstone(stamp);
+            let has_ended = row::is_life(&key) && !goes_on || is_end_of(&key, &record, stamp);
             return has_ended.then_some(Update { key, stamp, old: None, new: None, expired: true });
         }
         let new = Some(record.body).filter(|body| body.value().is_some());
@@ -212,6 +212,12 @@ impl Candidate {
         // The lifetime before is unknown, so elements may have ended or come back.
         if row::is_life(&update.key) { Some(update) } else { duet_typed::notice(update) }
     }
+}
+
+/// Returns whether a record shows that the value with a stamp has ended. A write with an earlier stamp may have replaced a
+/// change of the TTL, and may have ended, too.
+fn is_end_of(key: &[u8], record: &Record, stamp: Stamp) -> bool {
+    *record == Record::tombstone(stamp) || row::is_plain(key) && record.live().is_none() && record.stamp <= stamp
 }
 
 #[cfg(test)]

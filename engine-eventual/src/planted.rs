@@ -98,6 +98,14 @@ pub enum Planted {
     EmptyMarkers,
     /// Acknowledges a write with the copies of its namespace, although it asks for more.
     AskedCopiesIgnored,
+    /// Keeps acknowledging writes alone after another member has returned (rule 15).
+    StaysAlone,
+    /// Changes a TTL by writing the value again (rule 16).
+    TtlRewritesValue,
+    /// Lets the expired part of a sum return, if its writer adds to it.
+    ExpiredSumsReturn,
+    /// Lists no conflict between two values of a field.
+    FieldLosersUnreported,
     /// Renews the lease of a lock without a majority.
     LocksRenewedAlone,
     /// Leaves new rows out of the cached keys of a counter.

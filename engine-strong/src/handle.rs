@@ -257,6 +257,7 @@ pub(crate) enum Command {
     Campaign { id: EpochId, reply: oneshot::Sender<Result<(), GroupError>> },
     Transfer { id: EpochId, to: NodeId, reply: oneshot::Sender<Result<(), GroupError>> },
     Recover { id: EpochId, term: u64, step: RecoveryStep, reply: oneshot::Sender<Result<(), GroupError>> },
+    WriteApplied { id: EpochId, reply: oneshot::Sender<()> },
     Logs { reply: oneshot::Sender<Vec<(EpochId, LogState)>> },
     Subscribe { namespace: NamespaceId, wake: mpsc::Sender<()> },
     Statuses { reply: oneshot::Sender<Vec<NamespaceStatus>> },
@@ -410,6 +411,14 @@ impl Handle {
                 Err(Error::Internal { node: self.node, why })
             }
         }
+    }
+
+    /// Writes the applied changes of a replica to the store now. Otherwise they wait for more entries or for a tick, and so
+    /// does a read that goes to the store directly.
+    pub async fn write_applied(&self, id: EpochId) {
+        let (reply, written) = oneshot::channel();
+        let _ = self.drivers.of(id.namespace).send(Command::WriteApplied { id, reply });
+        let _ = written.await;
     }
 
     /// Returns the changes of a namespace on this node, for watchers.

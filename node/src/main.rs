@@ -18,6 +18,7 @@ use duet_node::{
     probe::probe,
     setup::Setup,
 };
+use nix::sys::stat::{Mode, umask};
 
 /// RocksDB allocates from it, too. It gives a quarter more puts per second than glibc's allocator.
 #[cfg(feature = "jemalloc")]
@@ -57,6 +58,8 @@ fn main() -> ExitCode {
     if matches.get_flag("dump") {
         return daemon::dump(&config).map_or_else(|error| refuse(&*error), |()| ExitCode::SUCCESS);
     }
+    // RocksDB chooses the modes of its files, and a data directory that exists may be open to all users.
+    umask(umask(Mode::S_IRWXO) | Mode::S_IRWXO);
     let level = log::install(&config.log);
     let reload = daemon::Reload { read: Box::new(move || Resolved::load(&matches)), level };
     match daemon::run(config, &reload) {

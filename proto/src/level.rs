@@ -49,8 +49,10 @@ impl Level {
     pub const CONFLICTS: Level = Level::ABORTS;
     /// A namespace has one record of settings. Builds with this level speak protocol 5.
     pub const TAGGED: Level = Level(5);
+    /// A change of a TTL ranks by the version that it has seen: [`Retimed`](crate::Retimed).
+    pub const SAFE_DEFAULTS: Level = Level(6);
     /// The highest level that this build supports.
-    pub const NEWEST: Level = Level::TAGGED;
+    pub const NEWEST: Level = Level::SAFE_DEFAULTS;
 
     /// Returns the next level.
     #[must_use]

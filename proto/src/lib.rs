@@ -94,9 +94,11 @@ pub use policy::{
     Recording, Safeguards, Storage, Usage, WhenFull,
 };
 pub use range::{escape, next_key, unescape};
-pub use record::{Attributes, Body, Expiry, Record, RecordError, Revisions};
+pub use record::{Attributes, Body, Expiry, Record, RecordError, Retimed, Revisions};
 pub use report::{CopyProgress, NodeReport, Problem, ProblemKind};
-pub use request::{Consistency, DataRequest, Query, Request, RequestOptions, SessionId, StampWindow, Token, WriteId};
+pub use request::{
+    Consistency, DataRequest, HeldState, Query, Request, RequestOptions, SessionId, StampWindow, Token, WriteId,
+};
 pub use requester::{Guest, Proof, Requester, Who};
 pub use response::{Answer, Entry, Meta, NamespaceInfo, NodeInfo, Outcome, Phase, Response, Topology, TxnResult};
 pub use rights::{

@@ -441,12 +441,19 @@ impl Op {
                 && !self.is_conditional()
     }
 
+    /// Returns whether the operation changes the TTL of one plain key, and nothing else. Both modes support that.
+    #[must_use]
+    pub fn changes_only_ttl(&self) -> bool {
+        matches!(self.actions(), [Action::Update { value: None, lifetime: Some(_), .. }])
+    }
+
     /// Returns whether the operation compares before it writes. Only strong namespaces support
     /// that.
     #[must_use]
     pub fn is_conditional(&self) -> bool {
         match self {
             Op::CompareAndSet { .. } | Op::Transaction { .. } | Op::Compact { .. } => true,
+            Op::Batch { .. } if self.changes_only_ttl() => false,
             Op::Batch { actions } => actions
                 .iter()
                 .any(|action| matches!(action, Action::If { .. } | Action::Update { .. } | Action::Abort { .. })),

@@ -5,14 +5,15 @@
 //!
 //! | offset | bytes | content |
 //! | --- | --- | --- |
-//! | 0 | 1 | kind: 1 value, 2 tombstone, 3 value with attributes, 4 removal, 5 provisional value |
+//! | 0 | 1 | kind: 1 value, 2 tombstone, 3 value with attributes, 4 removal, 5 provisional value, 6 retimed value |
 //! | 1 | 4 | CRC-32C of the kind, the key, the stamp and the rest, little-endian |
 //! | 5 | 16 | stamp, big-endian |
 //! | 21 | 2 to 63 | only in kinds 3 and 5: the [`Attributes`], in postcard |
 //! | 21 | 4 to 21 | only in kind 4: the removed version and whether it was swept, in postcard |
+//! | 21 | 6 to 84 | only in kind 6: the attributes, the version, and whether the deadline is provisional, in postcard |
 //! | then | rest | the value; absent in a tombstone and a removal |
 //!
-//! Kind 3 exists from feature level 2 on, kind 4 from level 3 on, and kind 5 from level 5 on.
+//! Kind 3 exists from feature level 2 on, kind 4 from level 3 on, kind 5 from level 5 on, and kind 6 from level 6 on.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -24,9 +25,10 @@ const KIND_TOMBSTONE: u8 = 2;
 const KIND_EXTENDED: u8 = 3;
 const KIND_REMOVAL: u8 = 4;
 const KIND_PROVISIONAL: u8 = 5;
+const KIND_RETIMED: u8 = 6;
 const HEADER: usize = 5 + Stamp::LEN;
-/// The largest encoded [`Attributes`]: six numbers of at most ten bytes, and three marks.
-const ATTRIBUTES: usize = 63;
+/// The largest encoded [`Attributes`], with six numbers of at most ten bytes and three marks, and the further fields of [`Retimed`].
+const ATTRIBUTES: usize = 63 + 21;
 
 /// The content of a record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -37,7 +39,7 @@ pub enum Body {
     Tombstone,
     /// A value with attributes.
     Extended(Bytes, Attributes),
-    /// The tombstone of a [row](crate::row) of a typed value. It wins only against the versions that it has seen.
+    /// The tombstone of a [row](crate::row) of a typed value, or the end of a [`Retimed`] value. It wins only against the versions that it has seen.
     Removal {
         /// The latest version that it removes.
         version: Stamp,
@@ -47,6 +49,22 @@ pub enum Body {
     /// A value whose deadline was given by a time that may lag. It does not end until it has a final deadline. Only the replicas
     /// of an eventual epoch store such values.
     Provisional(Bytes, Attributes),
+    /// A plain value whose TTL was changed while other writes of its key could still arrive.
+    Retimed(Box<Retimed>),
+}
+
+/// A value with a changed TTL. It [ranks](Record::rank) right above the version that the change has seen, so every later write
+/// or delete wins against it, whatever the two stamps are.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Retimed {
+    /// The stamp of the write that has given the value.
+    pub version: Stamp,
+    /// The value.
+    pub value: Bytes,
+    /// Its attributes, with the new expiry.
+    pub attributes: Attributes,
+    /// Whether the deadline is [provisional](Body::Provisional).
+    pub is_provisional: bool,
 }
 
 /// The attributes of a value.
@@ -136,6 +154,7 @@ impl Body {
     pub fn value(&self) -> Option<&Bytes> {
         match self {
             Body::Value(value) | Body::Extended(value, _) | Body::Provisional(value, _) => Some(value),
+            Body::Retimed(retimed) => Some(&retimed.value),
             Body::Tombstone | Body::Removal { .. } => None,
         }
     }
@@ -145,6 +164,7 @@ impl Body {
     pub fn attributes(&self) -> Attributes {
         match self {
             Body::Extended(_, attributes) | Body::Provisional(_, attributes) => *attributes,
+            Body::Retimed(retimed) => retimed.attributes,
             Body::Value(_) | Body::Tombstone | Body::Removal { .. } => Attributes::default(),
         }
     }
@@ -158,7 +178,10 @@ impl Body {
     /// Returns whether the deadline of the value is provisional.
     #[must_use]
     pub fn is_provisional(&self) -> bool {
-        matches!(self, Body::Provisional(..))
+        match self {
+            Body::Retimed(retimed) => retimed.is_provisional,
+            other => matches!(other, Body::Provisional(..)),
+        }
     }
 
     /// Makes the deadline of the value provisional, if it has one.
@@ -166,6 +189,9 @@ impl Body {
     pub fn provisional(self) -> Body {
         match self {
             Body::Extended(value, attributes) if self.deadline().is_some() => Body::Provisional(value, attributes),
+            Body::Retimed(ref retimed) if self.deadline().is_some() => {
+                Body::Retimed(Box::new(Retimed { is_provisional: true, ..(**retimed).clone() }))
+            }
             other => other,
         }
     }
@@ -177,7 +203,28 @@ impl Body {
             Body::Value(value) | Body::Extended(value, _) | Body::Provisional(value, _) => {
                 Body::new(value, attributes)
             }
+            Body::Retimed(retimed) => {
+                Body::Retimed(Box::new(Retimed { attributes, is_provisional: false, ..*retimed }))
+            }
             tombstone => tombstone,
+        }
+    }
+
+    /// Returns the same value as a change of the TTL of a version.
+    #[must_use]
+    pub fn retiming(self, version: Stamp) -> Body {
+        let Some(value) = self.value().cloned() else { return self };
+        let attributes = self.attributes();
+        Body::Retimed(Box::new(Retimed { version, value, attributes, is_provisional: self.is_provisional() }))
+    }
+
+    /// Returns the same value as an ordinary write.
+    #[must_use]
+    pub fn unranked(self) -> Body {
+        match self {
+            Body::Retimed(retimed) if retimed.is_provisional => Body::Provisional(retimed.value, retimed.attributes),
+            Body::Retimed(retimed) => Body::new(retimed.value, retimed.attributes),
+            other => other,
         }
     }
 
@@ -238,6 +285,16 @@ impl Record {
         self.body.value()
     }
 
+    /// Returns the stamp of the write that has given a plain key its value, or has deleted it. A change of the TTL keeps it.
+    #[must_use]
+    pub fn version(&self) -> Stamp {
+        match &self.body {
+            Body::Retimed(retimed) => retimed.version,
+            Body::Removal { version, .. } => *version,
+            _ => self.stamp,
+        }
+    }
+
     /// Returns the time at which the value ends, if it has a final one.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
@@ -254,6 +311,10 @@ impl Record {
             Body::Extended(_, attributes) => (KIND_EXTENDED, postcard::to_slice(attributes, &mut space)),
             Body::Provisional(_, attributes) => (KIND_PROVISIONAL, postcard::to_slice(attributes, &mut space)),
             Body::Removal { version, swept } => (KIND_REMOVAL, postcard::to_slice(&(version, swept), &mut space)),
+            Body::Retimed(retimed) => {
+                let head = (retimed.attributes, retimed.version, retimed.is_provisional);
+                (KIND_RETIMED, postcard::to_slice(&head, &mut space))
+            }
         };
         let attributes: &[u8] = attributes.expect("they fit the space");
         let value = self.live().map_or(&[][..], |value| value);
@@ -295,6 +356,12 @@ impl Record {
                 } else {
                     Body::Provisional(value, attributes)
                 }
+            }
+            KIND_RETIMED => {
+                let ((attributes, version, is_provisional), rest) =
+                    postcard::take_from_bytes(&value).map_err(|_| RecordError::Attributes)?;
+                let value = value.slice(value.len() - rest.len()..);
+                Body::Retimed(Box::new(Retimed { version, value, attributes, is_provisional }))
             }
             KIND_REMOVAL => {
                 let (version, swept) = postcard::from_bytes(&value).map_err(|_| RecordError::Attributes)?;
@@ -339,6 +406,12 @@ mod tests {
             any::<([u8; Stamp::LEN], bool)>()
                 .prop_map(|(version, swept)| Body::Removal { version: Stamp::from_bytes(version), swept }),
             (value(), attributes.clone()).prop_map(|(value, attributes)| Body::new(value, attributes)),
+            (value(), attributes.clone(), any::<([u8; Stamp::LEN], bool)>()).prop_map(
+                |(value, attributes, (version, is_provisional))| {
+                    let body = Body::new(value, attributes).retiming(Stamp::from_bytes(version));
+                    if is_provisional { body.provisional() } else { body }
+                }
+            ),
             (value(), attributes).prop_map(|(value, attributes)| Body::new(value, attributes).provisional())
         ];
         (any::<u32>(), any::<u64>(), any::<u32>(), body).prop_map(|(epoch, hlc, node, body)| Record {

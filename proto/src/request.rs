@@ -35,9 +35,9 @@ tagged! {
         mandatory 2 => stamp_window: StampWindow = StampWindow::ANY,
         /// The freshness of a read. With [`Freshness::IfPossible`], administration reads the view of a node without a quorum.
         mandatory 3 => freshness: Freshness,
-        /// The members that must sync an eventual write, if the namespace asks for fewer.
+        /// The members that must sync an eventual write, if the namespace asks for fewer. With 1, it awaits no second copy.
         mandatory 4 => copies: u32,
-        /// Lets an eventual member decide the condition at the beginning of a batch by its own copy.
+        /// Lets an eventual member decide the conditions at the beginning of a write by its own copy.
         mandatory 5 => compares_locally: bool,
         /// Whether the session has used counters, sets or maps. An eventual delete then waits for its additions.
         mandatory 6 => session_uses_types: bool,
@@ -55,7 +55,24 @@ tagged! {
         optional 12 => traceparent: Option<Box<crate::TraceParent>>,
         /// Whether the client continues its session after [`Error::SessionRewound`]. Other clients would get that error for ever.
         optional 13 => can_rewind: bool,
+        /// Whether a strong replica keeps the state in which it answers this read, for further reads.
+        mandatory 14 => holds_state: bool,
+        /// The kept state that answers this read.
+        mandatory 15 => held_state: Option<Box<HeldState>>,
+        /// Whether an eventual write waits for a second member, as long as one answers. The router of the replica sets it.
+        optional 16 => awaits_second_copy: bool,
     }
+}
+
+/// The state of a strong namespace that one node keeps, so that the pages of an export are of one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct HeldState {
+    /// The node.
+    pub node: NodeId,
+    /// The epoch.
+    pub epoch: Epoch,
+    /// The last applied entry of the log.
+    pub position: u64,
 }
 
 impl Request {

@@ -149,6 +149,8 @@ tagged! {
         optional 10 => keeps_tokens: bool,
         /// Whether the replica has TTLs that were given without the time of the cluster. Their deadlines may be too early.
         optional 11 => has_provisional: bool,
+        /// The state that the node keeps, if the request has asked for that.
+        optional 12 => held_state: Option<Box<crate::HeldState>>,
     }
 }
 

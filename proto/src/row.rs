@@ -78,9 +78,21 @@ pub enum Slot {
     Removed,
     /// A [`Reversal`](crate::receipt::Reversal). From feature level 4 on.
     Reversal,
+    /// The same as [`Slot::Removed`], but it counts only while the lifetime hides that version. From feature level 6 on.
+    Ended,
 }
 
-/// The value of the slots [`Slot::Sum`] and [`Slot::Removed`].
+impl Slot {
+    const ALL: [Slot; 5] = [Slot::Value, Slot::Sum, Slot::Removed, Slot::Reversal, Slot::Ended];
+
+    /// Returns whether the row notes a part of a sum that no longer counts.
+    #[must_use]
+    pub fn is_note(self) -> bool {
+        matches!(self, Slot::Removed | Slot::Ended)
+    }
+}
+
+/// The value of a sum, and of a [note](Slot::is_note).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Count {
     /// The stamp that the slot describes.
@@ -198,8 +210,7 @@ pub fn element_of(prefix: &Bytes) -> Option<Element> {
 #[must_use]
 pub fn split_part(key: &[u8]) -> Option<(&[u8], Part)> {
     let (prefix, &[n0, n1, n2, n3, e0, e1, e2, e3, slot]) = key.split_last_chunk::<SUFFIX>()?;
-    let slot =
-        [Slot::Value, Slot::Sum, Slot::Removed, Slot::Reversal].into_iter().find(|other| *other as u8 == slot)?;
+    let slot = *Slot::ALL.get(usize::from(slot))?;
     let node = NodeId(u32::from_be_bytes([n0, n1, n2, n3]));
     let epoch = Epoch(u32::from_be_bytes([e0, e1, e2, e3]));
     Some((prefix, Part { writer: Writer { node, epoch }, slot }))
@@ -306,8 +317,13 @@ impl Record {
     #[must_use]
     pub fn provisional_ttl_ms(&self, key: &[u8]) -> Option<u64> {
         let deadline_ms = self.body.deadline().filter(|_| self.body.is_provisional())?;
-        let (version, ..) = self.rank(key);
-        Some(deadline_ms.saturating_sub(version.hlc.millis()))
+        Some(deadline_ms.saturating_sub(self.ttl_stamp(key).hlc.millis()))
+    }
+
+    /// Returns the stamp of the write that has given the record of a key its TTL.
+    #[must_use]
+    pub fn ttl_stamp(&self, key: &[u8]) -> Stamp {
+        if is_life(key) { self.rank(key).0 } else { self.stamp }
     }
 
     /// Returns the record of a key with a final deadline. If that was provisional, its whole TTL begins at `time_ms`.
@@ -334,11 +350,12 @@ impl Record {
     }
 
     /// Returns the rank of the record of a key. A plain record ranks by its stamp. A removal ranks right above the
-    /// version that it removes, so a later addition wins even if its stamp is below that of the removal.
+    /// version that it removes, so a later addition wins even if its stamp is below that of the removal. A change of a TTL ranks
+    /// in the same way.
     #[must_use]
     pub fn rank(&self, key: &[u8]) -> Rank {
         match self.body {
-            Body::Removal { version, .. } => (version, true, self.stamp),
+            Body::Removal { .. } | Body::Retimed(_) => (self.version(), true, self.stamp),
             _ if is_life(key) => match Life::stored(&self.body).and_then(|life| life.removed) {
                 Some(version) => (version, true, self.stamp),
                 None => (self.stamp, false, self.stamp),
@@ -348,9 +365,12 @@ impl Record {
     }
 
     /// Returns the record of a key after its deadline: a tombstone, or the same lifetime or receipt without an
-    /// expiry. It keeps its stamp.
+    /// expiry. It keeps its stamp and its rank.
     #[must_use]
     pub fn ended(&self, key: &[u8]) -> Record {
+        if self.version() != self.stamp && is_plain(key) {
+            return Record { stamp: self.stamp, body: Body::Removal { version: self.version(), swept: true } };
+        }
         let life = self.live().filter(|_| is_life(key) || is_receipt(key));
         Record { stamp: self.stamp, body: life.map_or(Body::Tombstone, |life| Body::Value(life.clone())) }
     }
@@ -370,7 +390,8 @@ impl Record {
     }
 
     fn removed_sum(&self, key: &[u8]) -> Option<Count> {
-        let removed = is_reserved(key) && key.last() == Some(&(Slot::Removed as u8)) && !is_bookkeeping(key);
+        let slot = key.last().filter(|_| is_reserved(key)).and_then(|slot| Slot::ALL.get(usize::from(*slot)));
+        let removed = slot.is_some_and(|slot| slot.is_note()) && !is_bookkeeping(key);
         if removed { Count::of(self) } else { None }
     }
 }
@@ -432,7 +453,7 @@ mod tests {
     }
 
     fn parts() -> impl Strategy<Value = (Element, Part)> {
-        let slots = prop::sample::select(vec![Slot::Value, Slot::Sum, Slot::Removed]);
+        let slots = prop::sample::select(Slot::ALL.to_vec());
         let kinds = prop::sample::select(Kind::ALL.to_vec());
         (texts(), kinds, texts(), 0u32..3, 0u32..3, slots).prop_map(|(key, kind, name, node, epoch, slot)| {
             (Element { key, kind, name }, Part { writer: Writer { node: NodeId(node), epoch: Epoch(epoch) }, slot })

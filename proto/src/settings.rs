@@ -88,6 +88,8 @@ settings! {
     13 => protected: bool, in Protection;
     /// Whether a member without a quorum may defer the strong writes that allow it.
     14 => deferred: bool, in Deferral;
+    /// Whether an eventual write that needs one copy is acknowledged without a second one, although a second member answers.
+    15 => one_copy: bool, in Copies;
 }
 
 /// Settings that share a feature level, a permission, and an entry in the audit log.
@@ -111,6 +113,8 @@ pub enum SettingGroup {
     Protection,
     /// Deferred writes.
     Deferral,
+    /// The wait for a second copy.
+    Copies,
 }
 
 impl SettingGroup {
@@ -125,6 +129,7 @@ impl SettingGroup {
             SettingGroup::LeaderZone | SettingGroup::Placement => (Level::PLACEMENT, "moves of replicas"),
             SettingGroup::Protection => (Level::TAGGED, "protected namespaces"),
             SettingGroup::Deferral => (Level::TAGGED, "deferred writes"),
+            SettingGroup::Copies => (Level::TAGGED, "a choice between one copy and auto"),
         }
     }
 }

@@ -47,6 +47,10 @@ tagged! {
         optional 4 => clients: Vec<(Fingerprint, EnrolledKey)>,
         /// The fingerprint of their authority.
         optional 5 => authority: Option<Fingerprint>,
+        /// The namespaces whose writes await no second copy.
+        optional 6 => one_copy: Vec<NamespaceName>,
+        /// The namespaces with fixed replicas, and their nodes.
+        optional 7 => fixed: Vec<(NamespaceName, Vec<NodeId>)>,
     }
 }
 
@@ -133,6 +137,16 @@ pub struct SavedTimeline {
     pub history_from: Option<u64>,
     /// The jumps of earlier restores in that history. The revisions between the two numbers do not exist.
     pub gaps: Vec<(u64, u64)>,
+}
+
+impl SavedTimeline {
+    /// Makes a gap of all revisions before `end`. Reads and watches of them then end with [`Error::Compacted`].
+    pub fn give_up_history(&mut self, end: u64) {
+        if self.history_from.is_some() {
+            // A watcher that knows the last saved revision asks for the one after it, which must be in the gap, too.
+            self.gaps.insert(0, (0, end.max(self.revision.saturating_add(2))));
+        }
+    }
 }
 
 /// The writes that a replica has, or has replaced by later ones.

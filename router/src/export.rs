@@ -259,6 +259,10 @@ impl Export {
             && let Some(row) = rows.next()
         {
             let mut row = row?;
+            // No late write follows a restore, so a snapshot needs no ranks.
+            if let Row::Record(_, record) | Row::Change { old: Some(record), .. } = &mut row {
+                record.body = record.body.clone().unranked();
+            }
             if let (Some(time_ms), Row::Record(key, record)) = (ttls_begin_ms, &mut row) {
                 *record = record.clone().with_final_deadline(key, time_ms);
             }
@@ -352,9 +356,14 @@ pub(crate) fn supplement(view: &View) -> Supplement {
         let chosen = view.namespaces.iter().filter(|(_, entry)| has(view.settings_of(entry.record.id)));
         chosen.map(|(name, _)| name.clone()).collect()
     };
+    let fixed = view.namespaces.iter().filter(|(_, entry)| !view.settings_of(entry.record.id).automatic);
+    // Below level 5, the supplement must stay empty.
+    let fixed = fixed.filter(|_| view.cluster_level().level >= Level::TAGGED);
     Supplement {
         protected: names(|settings| settings.protected),
         deferred: names(|settings| settings.deferred),
+        one_copy: names(|settings| settings.one_copy),
+        fixed: fixed.map(|(name, entry)| (name.clone(), entry.record.members.clone())).collect(),
         has_answers: has_answers(view),
         clients: enrolment::clients(view).collect(),
         authority: enrolment::signers(view).first().map(|signer| signer.authority),

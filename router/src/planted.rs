@@ -9,6 +9,10 @@ use crate::catalog::plan::ReportTime;
 pub enum Planted {
     /// Answers reads of an epoch with data that the next epoch has written.
     ReadsOfNextEpoch,
+    /// Lets a read of the history wait until a tick writes the applied changes.
+    ReadersWaitForTick,
+    /// Acknowledges an eventual write on one disk, although a second member answers.
+    NoSecondCopy,
     /// Opens an eventual epoch over the local data, even if the seal is not applied here.
     OpenBeforeSeal,
     /// Accepts any majority as the base set, without regard to `copies` (rule 1).

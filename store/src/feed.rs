@@ -81,7 +81,7 @@ impl Update {
         changes.then(|| Update { key: key.clone(), stamp, old: before, new: after, expired })
     }
 
-    /// Returns whether the change only renews the lease of a value. An eventual epoch writes the value again for that.
+    /// Returns whether the change only renews the lease of a value. An eventual epoch stores a new record for that.
     fn renews(&self) -> bool {
         let (Some(old), Some(new)) = (&self.old, &self.new) else { return false };
         let lease = |body: &Body| body.attributes().expiry.and_then(|expiry| expiry.lease());

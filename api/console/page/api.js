@@ -8,7 +8,14 @@ import { Client } from "./duet/index.js";
 /** `needs` is the code of the server's refusal while the page has no valid token. */
 export const entrance = { needs: null };
 
-const connect = () => new Client([new URL(".", location.href).href], { token: sessionStorage.getItem("token") ?? undefined });
+/** In an eventual namespace, the replica that takes a save compares in the same step. So of two saves at once, one is refused or listed as a conflict. */
+function fetchComparing(url, options) {
+  const headers = new Headers(options.headers);
+  headers.set("duet-compare", "replica");
+  return fetch(url, { ...options, headers });
+}
+
+const connect = () => new Client([new URL(".", location.href).href], { token: sessionStorage.getItem("token") ?? undefined, fetch: fetchComparing });
 
 /** The client for the HTTP API, with the present token. */
 export let duet = connect();

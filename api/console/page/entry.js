@@ -124,7 +124,7 @@ export function entryPane(namespace, key, prefix, changed) {
         h("button", { id: "confirm", class: deletes ? "danger" : "primary" }, deletes ? "Delete the key" : "Save"),
         h("button", { id: "cancel", type: "button", onclick: cancel }, "Cancel"),
       ),
-      mode === "eventual" && h("p.quiet", "In an eventual namespace, the comparison misses changes that have not reached this replica yet."),
+      mode === "eventual" && h("p.quiet", "In an eventual namespace, a change that has not reached this replica yet becomes a conflict."),
     );
   }
 
@@ -145,7 +145,7 @@ export function entryPane(namespace, key, prefix, changed) {
   function shown(now, about) {
     const ends = ["Expires", now.expiresMs && `in ${span(Math.max(0, now.expiresMs - Date.now()))}`];
     if (now.kind === "absent") return h("p.quiet", "The key has no value.");
-    if (now.kind !== "value") return [typedValue.view(about), facts(["Type", now.kind], ends)];
+    if (now.kind !== "value") return [typedValue.view(), facts(["Type", now.kind], ends)];
     if (isLock(key, now.lease)) {
       const notice = h("p.notice", "This key holds the lock ", h("bdi.mono", key.slice(0, key.lastIndexOf("/"))), ", or waits for it. It ends with its lease.");
       return [notice, value(now, "The value", asStored), facts(["Written", moment(now.writtenMs)], ["Lease", now.lease])];

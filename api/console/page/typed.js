@@ -6,7 +6,7 @@ import { h, redraw } from "./dom.js";
 import { Entry } from "./duet/encoding.js";
 import { action, searchField, waiting } from "./parts.js";
 import { table } from "./table.js";
-import { editable, excerpt, unescaped, wholeNumber } from "./values.js";
+import { addElement, editable, excerpt, replaceNumber, unescaped, wholeNumber } from "./values.js";
 import { counted } from "./words.js";
 
 const PAGE = 50;
@@ -42,34 +42,20 @@ export function typedPane(name, escapedKey, kind, deleted) {
     change({ title: "Add to the counter", values: { amount: "1" }, body }, ({ amount }) => namespace().add(key, wholeNumber(amount)));
   }
 
-  /** Sets the counter if it still has the number `seen`, and returns whether it had. */
-  async function compareAndSet(seen, wanted, mode) {
-    const amount = wanted - seen;
-    if (mode === "strong" && BigInt.asIntN(64, amount) === amount) {
-      // A transaction cannot set a counter, so it adds the difference.
-      const bound = { key, number: seen };
-      return (await namespace().transaction([{ at_least: bound }, { at_most: bound }], [{ add: { key, amount } }])).held;
-    }
-    if (((await namespace().counter(key)) ?? 0n) !== seen) return false;
-    await namespace().setCounter(key, wanted);
-    return true;
-  }
-
-  function setNumber(number, mode) {
+  function setNumber(number) {
     let seen = BigInt(number ?? 0);
     const body = (form) => form.text("number", "Number", { required: true });
     change({ title: "Set the counter", values: { number }, body }, async ({ number }) => {
-      if (await compareAndSet(seen, wholeNumber(number), mode)) return;
+      if (await replaceNumber(namespace(), key, seen, wholeNumber(number))) return;
       seen = (await namespace().counter(key)) ?? 0n;
       throw new Error(`the counter was changed to ${seen} meanwhile, so nothing was saved; save again to replace that number`);
     });
   }
 
-  function addElement() {
+  function newElement() {
     const body = (form) => [form.text("element", kind === "set" ? "Member" : "Field", { required: true }), kind === "map" && form.text("text", "Value", { rows: 5 })];
     change({ title: `New ${noun}`, body }, async ({ element, text = "" }) => {
-      if ((await find(element)).entries.length) throw new Error(`this ${noun} exists already; nothing was saved`);
-      await (kind === "set" ? namespace().addMember(key, element) : namespace().setField(key, element, text));
+      if (!(await addElement(namespace(), key, kind, element, text))) throw new Error(`this ${noun} exists already; nothing was saved`);
     });
   }
 
@@ -77,9 +63,8 @@ export function typedPane(name, escapedKey, kind, deleted) {
     const { text: before, escaped } = editable(value);
     const body = (form) => form.text("text", escaped ? "Value, with escapes such as \\x00" : "Value", { rows: 8 });
     change({ title: `Edit ${excerpt(field)}`, values: { text: before }, body }, async ({ text }) => {
-      const now = await namespace().field(key, field);
-      if (!now || editable(now.value).text !== before) throw new Error("the field was changed meanwhile; nothing was saved");
-      await namespace().setField(key, field, escaped ? unescaped(text) : text);
+      const { held } = await namespace().transaction([{ field: { key, field, is: value } }], [{ set_field: { key, field, value: escaped ? unescaped(text) : text } }]);
+      if (!held) throw new Error("the field was changed meanwhile; nothing was saved");
     });
   }
 
@@ -115,11 +100,11 @@ export function typedPane(name, escapedKey, kind, deleted) {
     ];
   }
 
-  function view(about) {
+  function view() {
     if (!live.value) return waiting(live);
     const button = (text, onclick) => h("button", { onclick }, text);
     const number = kind === "counter" && live.value.entries[0]?.text;
-    const edits = kind === "counter" ? [button("Add", addAmount), button("Set", () => setNumber(number, about.row.mode))] : button(`New ${noun}`, addElement);
+    const edits = kind === "counter" ? [button("Add", addAmount), button("Set", () => setNumber(number))] : button(`New ${noun}`, newElement);
     return [h("div.row", edits, button("Delete", deleteAll)), live.error && waiting(live), kind === "counter" ? h("p.large", number) : elements(live.value)];
   }
 

@@ -115,10 +115,8 @@ export async function change(namespace, { key: name, version, text, escaped, con
   try {
     await write(version ? { ifVersion: version } : { ifAbsent: true });
   } catch (/** @type {any} */ error) {
-    if (error.code !== "unsupported" && error.code !== "compare_failed") throw error;
-    // An eventual namespace has no atomic comparison. This one notices all changes that the member knows.
-    if (error.code === "compare_failed" || !(await isUnchanged())) return false;
-    await write({});
+    if (error.code !== "compare_failed") throw error;
+    return false;
   }
   return true;
 }
@@ -132,8 +130,36 @@ export async function change(namespace, { key: name, version, text, escaped, con
 export async function createTyped(namespace, { key: name, kind, element = "", text }) {
   const [key, found] = [unescaped(name), await read(namespace, name, null)];
   if (!found || !("kind" in found) || found.kind !== "absent") return false;
-  if (kind === "counter") await namespace.setCounter(key, wholeNumber(element));
-  else if (kind === "set") await namespace.addMember(key, element);
-  else await namespace.setField(key, element, text);
-  return true;
+  if (kind === "counter") return replaceNumber(namespace, key, 0n, wholeNumber(element));
+  return addElement(namespace, key, kind, element, text);
+}
+
+/**
+ * Sets a counter if it still has the number that the user has seen.
+ * @param {Namespace} namespace
+ * @param {string | Uint8Array} key
+ * @param {bigint} seen
+ * @param {bigint} number
+ * @returns {Promise<boolean>} Whether it had that number.
+ */
+export async function replaceNumber(namespace, key, seen, number) {
+  const bound = { key, number: seen };
+  return (await namespace.transaction([{ at_least: bound }, { at_most: bound }], [{ set_counter: { key, number } }])).held;
+}
+
+/**
+ * Adds a member to a set, or a field to a map.
+ * @param {Namespace} namespace
+ * @param {string | Uint8Array} key
+ * @param {string} kind
+ * @param {string} name
+ * @param {string} value
+ * @returns {Promise<boolean>} Whether it was new.
+ */
+export async function addElement(namespace, key, kind, name, value) {
+  const added =
+    kind === "set"
+      ? namespace.transaction([{ lacks_member: { key, member: name } }], [{ add_member: { key, member: name } }])
+      : namespace.transaction([{ lacks_field: { key, field: name } }], [{ set_field: { key, field: name, value } }]);
+  return (await added).held;
 }

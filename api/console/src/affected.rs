@@ -81,8 +81,10 @@ fn of_members(report: &Report, row: &NamespaceRow) -> Option<Affected> {
         }
         Mode::Strong if row.quorum == QuorumHealth::Lost => found(true, "No quorum", "Reads and writes are refused."),
         Mode::Eventual if left < row.copies as usize => {
-            found(true, "Too few replicas for writes", "Writes cannot be acknowledged. Reads continue.")
-                .help("Or acknowledge writes with fewer copies", format!("duet ns set-copies {name} {left}"))
+            found(true, "Too few replicas for writes", "Writes cannot be acknowledged. Reads continue.").help(
+                "Or acknowledge writes with fewer copies",
+                format!("duet ns set-copies {name} {}", if left > 1 { left.to_string() } else { "auto".into() }),
+            )
         }
         _ if !away.is_empty() || row.quorum == QuorumHealth::Degraded => {
             let found =
@@ -182,7 +184,10 @@ mod tests {
         let mut report = cluster(Mode::Eventual, [None, Some(member), None]);
         assert!(!troubles(&report)[0].0);
         report.namespaces[0].copies = 2;
-        assert_eq!(troubles(&report), [(true, "Too few replicas for writes", "duet ns set-copies orders 1".into())]);
+        assert_eq!(
+            troubles(&report),
+            [(true, "Too few replicas for writes", "duet ns set-copies orders auto".into())]
+        );
     }
 
     #[test]

@@ -17,7 +17,7 @@ use duet_client::{
     Admin, BatchResult, CallOptions, Consistency, Freshness, KeyRange, Level, Namespace, TraceParent, limits,
 };
 use duet_proto::{
-    Action, Op, Outcome,
+    Action, Op, Outcome, RequestOptions,
     deferred::{Defer, Intent},
     readable::{parse_span, quoted},
 };
@@ -142,16 +142,33 @@ impl Call {
         if defer != Defer::Never {
             Intent::of(&op)?;
         }
+        let local = (op.is_write() && op.is_conditional() && self.compares_locally()?).then(|| op.clone());
         let outcome = match defer {
             Defer::Never if !op.is_write() || !has_key || op.is_idempotent() => {
-                self.namespace()?.routing().run(op).await?.outcome
+                self.namespace()?.routing().run(op).await.map(|answer| answer.outcome).map_err(Problem::from)
             }
-            Defer::Allowed if !has_key => Box::pin(self.namespace()?.routing().run_or_defer(op)).await?.outcome,
-            _ => Box::pin(idempotency::run(self, op, defer)).await?,
+            Defer::Allowed if !has_key => Ok(Box::pin(self.namespace()?.routing().run_or_defer(op)).await?.outcome),
+            _ => Box::pin(idempotency::run(self, op, defer)).await,
+        };
+        let outcome = match (outcome, local) {
+            (Err(refusal), Some(op)) if refusal.code() == "unsupported" => {
+                let options = RequestOptions { compares_locally: true, ..RequestOptions::default() };
+                Box::pin(self.namespace()?.routing().run_with(op, &options)).await?.outcome
+            }
+            (outcome, _) => outcome?,
         };
         match outcome {
             Outcome::Deferred(ticket) => Err(Problem::deferred(ticket)),
             outcome => Ok(outcome),
+        }
+    }
+
+    /// Returns whether one replica of an eventual namespace may decide the conditions of the write.
+    fn compares_locally(&self) -> Result<bool, Problem> {
+        match self.header(&HeaderName::from_static("duet-compare"))?.as_deref() {
+            None => Ok(false),
+            Some("replica") => Ok(true),
+            Some(_) => Err(Problem::invalid("the header Duet-Compare takes only the value replica")),
         }
     }
 

@@ -40,7 +40,7 @@ pub(crate) const PARAMETERS: &[(&str, Form, &str)] = &[
     ("time_ms", Pattern("^[0-9]+$"), "A time in the history, in milliseconds since 1970."),
     ("local", Flag, "Lets any replica of a strong namespace answer, even with old data."),
     ("freshness", Pattern("^(default|quorum|if-possible|([0-9.]+|([0-9.]+(ms|s|m|h))+))$"), "`quorum`, `if-possible`, or the greatest age of the answer, such as `2s`."),
-    ("copies", Pattern("^[0-9]$"), "The replicas that must sync an eventual write, if the namespace asks for fewer."),
+    ("copies", Pattern("^[0-9]$"), "The replicas that must sync an eventual write, if the namespace asks for fewer. With 1, it awaits no second one."),
     ("id", Any, "Up to 255 bytes with which an addition counts once, if it is retried within an hour."),
     ("conflict", Pattern("^[0-9a-f]{16}$"), "The id of a conflict."),
     ("defer", Pattern("^(true|false|1|0|repeated)?$"), "Lets a node without a quorum store the write, and answer 202. After an unknown outcome, send `repeated` to the same node."),
@@ -63,6 +63,7 @@ pub(crate) const PARAMETERS: &[(&str, Form, &str)] = &[
     ("Duet-Attempt", Pattern(r"^\d+ \d+ \d+\.\d+\.\d+$"), "For libraries: the write's number, the oldest open number, and a `Duet-Position`."),
     ("Duet-Session", Any, "The same header of earlier answers, separated by commas. After a write without an answer, add `after.` and its `Duet-Before-Ms`."),
     ("Duet-Before-Ms", Pattern("^[0-9]{1,14}$"), "The time of the cluster from which an eventual write is refused with `late`."),
+    ("Duet-Compare", Pattern("^replica$"), "Lets one replica of an eventual namespace decide the conditions of a write by its own data."),
     ("Duet-Node", Pattern("^[0-9]{1,9}$"), "The only node that may serve the request. Any other one answers `not_here`."),
     ("Last-Event-ID", Any, "The id of the last event that the client has handled."),
 ];

@@ -39,6 +39,10 @@ pub(crate) struct Details {
 }
 
 impl Problem {
+    pub(crate) fn code(&self) -> &'static str {
+        self.code
+    }
+
     /// Returns an error of a request that is wrong.
     pub(crate) fn new(status: StatusCode, code: &'static str, detail: impl ToString) -> Problem {
         Problem { status, code, class: Class::Caller, detail: detail.to_string(), ticket: None }

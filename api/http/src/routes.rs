@@ -20,7 +20,7 @@ pub(crate) const LOGIN: &str = "/v1/login";
 pub(crate) const READY: &str = "/v1/ready";
 pub(crate) const HEALTH: &str = "/v1/health";
 const READ: &str = "Duet-Session Duet-Node revision local freshness";
-const WRITE: &str = "Duet-Session Duet-Before-Ms Idempotency-Key Duet-Attempt Duet-Node copies defer";
+const WRITE: &str = "Duet-Session Duet-Before-Ms Idempotency-Key Duet-Attempt Duet-Node Duet-Compare copies defer";
 const PAGE: &str = "limit cursor";
 const RANGE: &str = "prefix from to";
 

@@ -118,7 +118,7 @@ pub struct Reading {
 /// The replicas that must have a write.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Writing {
-    /// Wait until so many replicas have the write, if an eventual namespace asks for fewer
+    /// Wait until so many replicas have the write, if an eventual namespace asks for fewer; 1 overrides auto
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     pub copies: Option<u32>,
 }

@@ -1,7 +1,8 @@
 //! `duet cas`: writes a value if the key is in the expected state.
 
+use bytes::Bytes;
 use duet_cli_common::{connection::open, entries::Row, failure::Failure, output::Printer, prompt::value};
-use duet_client::Client;
+use duet_client::{ActionResult, Client, Consistency, KeyRange, Namespace};
 use duet_proto::{Change, Expect, Mutation, Op, Outcome};
 use duet_routing::Routed;
 
@@ -21,7 +22,7 @@ pub(super) async fn run(client: &Client, args: &Cas, printer: Printer) -> Result
         Some(text) => Change::Put(value(text, args.escapes).await?),
         None => Change::Delete,
     };
-    let stamp = if args.deferring.defer {
+    let stamp = if args.deferring.defer && !keeps_ttl(&namespace, &key, expect, &change).await? {
         let op = Op::CompareAndSet { expect, mutation: Mutation { key: key.clone(), change } };
         match namespace.routing().run_or_defer(op).await.inspect_err(super::deferred::explain)?.outcome {
             Outcome::Written(stamp) => stamp,
@@ -29,7 +30,17 @@ pub(super) async fn run(client: &Client, args: &Cas, printer: Printer) -> Result
             _ => return Err(Failure::failed("the cluster has given an unexpected answer to the write")),
         }
     } else {
-        namespace.cas(key.clone(), expect, change).await?
+        namespace.cas_keeping_ttl(key.clone(), expect, change).await?
     };
     printer.answer(&Row::new(key, None, Some(stamp)), || stamp.to_string())
+}
+
+/// Returns whether the write replaces a value with a TTL. An outbox cannot keep that, so such a write needs a quorum.
+async fn keeps_ttl(namespace: &Namespace, key: &Bytes, expect: Expect, change: &Change) -> Result<bool, Failure> {
+    if expect == Expect::Absent || *change == Change::Delete {
+        return Ok(false);
+    }
+    let read = namespace.consistency(Consistency::Local).batch().keys(KeyRange::key(key.clone()), 1).run().await?;
+    let [ActionResult::Read { attributes, .. }] = &read.results[..] else { return Ok(false) };
+    Ok(attributes.iter().any(|(_, known)| known.expiry.is_some()))
 }

@@ -51,6 +51,9 @@ pub(super) struct BackedUpNamespace {
     pub(super) mode: Mode,
     /// The number of its members.
     pub(super) members: u32,
+    /// Their nodes, if its replicas were fixed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) fixed_nodes: Vec<NodeId>,
     /// The least number of copies.
     pub(super) copies: u32,
     /// Whether it had chosen one copy in place of `auto`.
@@ -132,7 +135,7 @@ pub async fn run(client: &Client, args: &Backup, printer: Printer) -> Result<(),
         let terms = usage.iter().find(|usage| usage.namespace == info.name).map(|usage| usage.terms);
         let safeguards = setting(args, &info.name, "pin", admin.safeguards(info.name.as_str())).await?;
         if safeguards.restoring {
-            say(format!("{} is left out, because it is being restored and may lack records", info.name));
+            gaps.push(format!("{} is left out, because it is being restored and may lack records", info.name));
             continue;
         }
         let closed = is_closed(&tables, &info.name);
@@ -247,7 +250,9 @@ async fn keep(
     let admin = admin.timeout(patience(client, args));
     let namespace = namespace.timeout(patience(client, args));
     let history = setting(args, &info.name, "setting of the history", admin.history(info.name.as_str())).await?;
-    let placement = setting(args, &info.name, "zone of the leader", admin.placement(info.name.as_str())).await?;
+    let placement = async { admin.placement(info.name.as_str()).await.map(Some) };
+    let placement = setting(args, &info.name, "placement", placement).await?;
+    let is_fixed = placement.as_ref().is_some_and(|placement| !placement.automatic);
     let revision = match info.mode {
         Mode::Strong => setting(args, &info.name, "revision", revision(&namespace)).await?,
         Mode::Eventual => None,
@@ -259,6 +264,7 @@ async fn keep(
         name,
         mode,
         members,
+        fixed_nodes: if is_fixed { info.members.clone() } else { Vec::new() },
         copies,
         history,
         terms: None,
@@ -270,7 +276,7 @@ async fn keep(
         protected: false,
         deferred: false,
         one_copy: false,
-        leader_zone: placement.leader_zone,
+        leader_zone: placement.and_then(|placement| placement.leader_zone),
         revision,
         incomplete,
         early_expiries: done.has_early_expiries,

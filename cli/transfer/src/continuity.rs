@@ -4,9 +4,12 @@ use std::{collections::BTreeSet, time::Duration};
 
 use duet_cli_common::{connection::open, failure::Failure, output::say};
 use duet_client::{Client, ClientError, Namespace, SettingsChange};
-use duet_proto::{Error, Level, Mode, NamespaceName, Op, Outcome, RightsChange, RightsTable, WayInBug};
-use duet_report::text::escape;
+use duet_proto::{
+    Error, Level, Mode, NamespaceName, NodeId, Op, Outcome, Query, RightsChange, RightsTable, WayInBug, content,
+};
+use duet_report::{past::nodes, text::escape};
 use duet_routing::Routed;
+use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 /// The time that a new cluster may need until all its nodes have started.
@@ -164,4 +167,18 @@ pub(crate) async fn protect(client: &Client, name: &NamespaceName) -> Result<(),
     protected
         .map(drop)
         .map_err(|error| Failure::from(error).context(format!("{name} is restored, but not protected")))
+}
+
+/// Returns whether a restored namespace can get the nodes to which its replicas were fixed. If not, it tells the user.
+pub(super) async fn can_fix_replicas(client: &Client, name: &NamespaceName, saved: &[NodeId]) -> bool {
+    let ask = |node: &NodeId| client.routing().ask_for(*node, Query::Topology.into(), content!(Topology));
+    let all_answer = join_all(saved.iter().map(ask)).await.iter().all(Result::is_ok);
+    if !all_answer {
+        say(format!(
+            "the replicas of {name} were fixed to {}, which this cluster lacks or cannot reach, so it chooses the nodes; \
+             to fix them again: duet ns replicas {name} ID…",
+            nodes(saved)
+        ));
+    }
+    all_answer
 }

@@ -14,7 +14,9 @@ use tokio::time::sleep;
 
 use super::{
     backup::{BackedUpNamespace, LIST, List, RIGHTS, file_of, is_closed},
-    continuity::{Access, START_TIME, accept_deferred, continue_revisions, once_supported, protect, reaches},
+    continuity::{
+        Access, START_TIME, accept_deferred, can_fix_replicas, continue_revisions, once_supported, protect, reaches,
+    },
     import::{Trust, import_file},
 };
 use crate::args::{Import, ImportFormat, Restore};
@@ -261,11 +263,15 @@ impl Restorer<'_> {
 
 /// Creates a namespace with as many members as it had, or on all nodes of a smaller cluster.
 async fn create(client: &Client, kept: &BackedUpNamespace) -> Result<(), ClientError> {
-    let new =
-        |members| NewNamespace { mode: kept.mode, replicas: Some(members), members: Vec::new(), copies: kept.copies };
+    let copies = if kept.copies == 1 && !kept.one_copy { NewNamespace::AUTO_COPIES } else { kept.copies };
+    let new = |members| NewNamespace { mode: kept.mode, replicas: Some(members), members: Vec::new(), copies };
     // The nodes of a new cluster may still be starting, and the request waits for them.
     let admin = client.admin().timeout(client.options().timeout.max(START_TIME));
-    match admin.create_namespace(kept.name.as_str(), new(kept.members)).await {
+    let mut wanted = new(kept.members);
+    if !kept.fixed_nodes.is_empty() && can_fix_replicas(client, &kept.name, &kept.fixed_nodes).await {
+        wanted.members.clone_from(&kept.fixed_nodes);
+    }
+    match admin.create_namespace(kept.name.as_str(), wanted).await {
         Err(error) if matches!(error.cluster(), Some(Error::InvalidRequest { .. })) => {
             let nodes = u32::try_from(client.topology().await?.nodes.len()).unwrap_or(u32::MAX);
             if nodes >= kept.members {

@@ -14,6 +14,8 @@ import { Entry } from "./encoding.js";
  *   | { holds: Lock }
  *   | { has_member: { key: Data, member: Data } }
  *   | { lacks_member: { key: Data, member: Data } }
+ *   | { field: { key: Data, field: Data, is: Data } }
+ *   | { lacks_field: { key: Data, field: Data } }
  *   | { at_least: { key: Data, field?: Data, number: number | bigint } }
  *   | { at_most: { key: Data, field?: Data, number: number | bigint } }} Condition
  */
@@ -25,6 +27,7 @@ import { Entry } from "./encoding.js";
  *   | { delete_prefix: { prefix: Data } }
  *   | { add: { key: Data, field?: Data, amount: number | bigint, id?: Data } }
  *   | { get_counter: { key: Data } }
+ *   | { set_counter: { key: Data, number: number | bigint } }
  *   | { add_member: { key: Data, member: Data } }
  *   | { remove_member: { key: Data, member: Data } }
  *   | { get_field: { key: Data, field: Data } }

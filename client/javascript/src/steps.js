@@ -14,7 +14,7 @@ import { refuseContradictions } from "./options.js";
 /** @typedef {{ required: Record<string, Check<unknown>>, optional?: Record<string, Check<unknown>>, reads?: boolean }} Form */
 /** @typedef {{ kind: string, fields: Record<string, any> }} Item A checked step or condition. */
 
-const ADDITIONS = ["add", "add_member", "set_field"];
+const ADDITIONS = ["add", "add_member", "set_counter", "set_field"];
 
 /** @type {(inner: Check<Data>) => Check<Data>} Also takes bytes as the HTTP API has them, as in a deferred write. */
 const orBase64 = (inner) => (given, name) => inner(typeof given?.base64 === "string" ? data(given) : given, name);
@@ -30,6 +30,8 @@ const CONDITIONS = {
   value: { required: { key, is: value } },
   has_member: { required: { key, member: key } },
   lacks_member: { required: { key, member: key } },
+  field: { required: { key, field: key, is: value } },
+  lacks_field: { required: { key, field: key } },
   at_least: { required: { key, number: check.integer }, optional: { field: key } },
   at_most: { required: { key, number: check.integer }, optional: { field: key } },
 };
@@ -42,6 +44,7 @@ const STEPS = {
   delete_prefix: { required: { prefix: key } },
   add: { required: { key, amount: check.integer }, optional: { field: key, id: key } },
   get_counter: { required: { key }, reads: true },
+  set_counter: { required: { key, number: check.integer } },
   add_member: { required: { key, member: key } },
   remove_member: { required: { key, member: key } },
   get_field: { required: { key, field: key }, reads: true },

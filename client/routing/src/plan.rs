@@ -125,7 +125,7 @@ pub(crate) fn replaced_keys(op: &Op) -> Vec<Bytes> {
 
 fn keys_of(op: &Op, counts: fn(&TypedAction) -> bool) -> Vec<Bytes> {
     let key = |action: &Action| match action {
-        Action::Put { key, .. } => Some(key.clone()),
+        Action::Put { key, .. } | Action::Update { key, .. } => Some(key.clone()),
         Action::Delete { range, .. } => Some(range.only_key().cloned().unwrap_or(ANY_KEY)),
         Action::Typed(action) if counts(action) => Some(action.key().clone()),
         _ => None,

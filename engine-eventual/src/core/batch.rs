@@ -3,9 +3,8 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, BatchResult, BatchWork, Body, Condition, EpochId, Error, Expect, Hlc, KeyRange, Level,
-    Lifetime, Mode, NodeId, Outcome, Record, Resource, Stamp, StampWindow, Test, TypedAction, limits,
-    portion::PAGE_BYTES, row,
+    Action, ActionResult, BatchResult, BatchWork, Body, EpochId, Error, Hlc, KeyRange, Level, Lifetime, Mode, NodeId,
+    Outcome, Record, Resource, Stamp, StampWindow, TypedAction, limits, portion::PAGE_BYTES, row,
 };
 use duet_store::{Overlay, ReadError, StoreError, View, plain_records};
 
@@ -93,7 +92,14 @@ pub(super) fn run(
                 let found = live(writer.step, &range, room(limit));
                 found.and_then(complete(limit, work)).map(|(found, more)| ActionResult::read(found, more, keys_only))
             }
-            Action::Put { lifetime: Lifetime::Lease(_), .. } => Err(unsupported()),
+            Action::Put { lifetime: Lifetime::Lease(_), .. }
+            | Action::Update { lifetime: Some(Lifetime::Lease(_)), .. } => Err(unsupported()),
+            Action::Update { key, value: None, lifetime: Some(lifetime) } => {
+                change_ttl(writer, key, lifetime, window)?.map(|written| {
+                    stamp = written;
+                    ActionResult::Put
+                })
+            }
             Action::Put { key, value, lifetime } => {
                 writer.stamp_and_merge(key, Some(Value::new(value, lifetime)), window)?.map(|written| {
                     stamp = written;
@@ -128,19 +134,19 @@ pub(super) fn run(
     Ok(Ok((stamp, Outcome::Batch(BatchResult { stamp, revision: 0, compacted: 0, results }))))
 }
 
-/// Runs a batch of one condition and one action. The copy of this member decides the condition.
-pub(super) fn run_if(
+/// Changes the TTL of a plain value, if this member has one.
+fn change_ttl(
     writer: &mut Writer<'_, '_>,
-    actions: &[Action],
+    key: Bytes,
+    lifetime: Lifetime,
     window: StampWindow,
-) -> Result<Result<(Stamp, Outcome), Error>, StoreError> {
-    let [Action::If { conditions, then: 1, .. }, action, ..] = actions else { return Ok(Err(unsupported())) };
-    let [Condition { range, test: Test::State(expect) }] = &conditions[..] else { return Ok(Err(unsupported())) };
-    match live(writer.step, range, (1, usize::MAX)).map(|(found, _)| found.first().map(|(_, record)| record.stamp)) {
-        Ok(found) if *expect == found.into() || *expect == Expect::Present && found.is_some() => {
-            run(writer, vec![action.clone()], window)
-        }
-        Ok(found) => Ok(Err(Error::CompareFailed { found })),
+) -> Result<Result<Stamp, Error>, StoreError> {
+    // The frontier may not have reached the deadline yet, but readers no longer see the value.
+    let now_ms = writer.now_ms;
+    let goes_on = |(_, record): &(Bytes, Record)| record.deadline().is_none_or(|deadline_ms| deadline_ms > now_ms);
+    match live(writer.step, &KeyRange::key(key), (1, usize::MAX)).map(|(found, _)| found.into_iter().find(goes_on)) {
+        Ok(Some((key, stored))) => writer.retime(key, stored, lifetime, window),
+        Ok(None) => Ok(Err(Error::CompareFailed { found: None })),
         Err(error) => Ok(Err(error)),
     }
 }
@@ -186,7 +192,7 @@ fn delete(
 }
 
 /// Returns the live records of a range within the step.
-fn live(step: &mut Step<'_>, range: &KeyRange, room: (usize, usize)) -> Result<Live, Error> {
+pub(super) fn live(step: &mut Step<'_>, range: &KeyRange, room: (usize, usize)) -> Result<Live, Error> {
     let id = EpochId { namespace: step.state.namespace, epoch: step.state.epoch };
     let over = step.registers.table.changes(range);
     live_records(step.cx.view, id, range, over, room, &mut |_| ()).map_err(|(key, error)| match error {

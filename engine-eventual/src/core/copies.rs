@@ -4,7 +4,25 @@ use std::collections::BTreeMap;
 
 use duet_proto::{Answer, Error, Hlc, NodeId, Stamp, planted_bug};
 
-use super::{State, Step, Ticket};
+use super::{State, Step, Ticket, second_copy::SecondCopy};
+
+/// The copies that a write needs beyond those of its namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Copies {
+    /// No more.
+    OfNamespace,
+    /// A second one, unless the replica is alone.
+    Auto,
+    /// This number.
+    Asked(u32),
+}
+
+impl Copies {
+    /// Returns the number without which the write fails.
+    fn least(self) -> u32 {
+        if let Copies::Asked(copies) = self { copies } else { 1 }
+    }
+}
 
 /// A write that waits for copies.
 #[derive(Debug)]
@@ -14,8 +32,7 @@ pub(super) struct Waiting {
     pub(super) own: Hlc,
     /// The receipts of additions that the request has repeated. The answer vouches for them, too.
     pub(super) repeated: Vec<Stamp>,
-    /// The copies that the request asks for beyond those of the namespace, or 0.
-    pub(super) copies: u32,
+    pub(super) copies: Copies,
     pub(super) deadline_ms: u64,
 }
 
@@ -24,11 +41,12 @@ pub(super) struct Waiting {
 pub(super) struct WaitingWrites {
     /// The writes that need the same number of copies, by their time. A member that has a write also has all earlier
     /// ones, so only the first of each queue must be checked.
-    queues: BTreeMap<u32, BTreeMap<(Hlc, Ticket), Waiting>>,
+    queues: BTreeMap<Copies, BTreeMap<(Hlc, Ticket), Waiting>>,
     /// The writes that depend on other origins.
     repeating: BTreeMap<(Hlc, Ticket), Waiting>,
     /// None of them times out before this time.
     until_ms: u64,
+    pub(super) second_copy: SecondCopy,
 }
 
 impl WaitingWrites {
@@ -48,21 +66,33 @@ impl WaitingWrites {
 
     /// Returns whether a write waits for more copies than the namespace has.
     pub(super) fn asks_for_copies(&self) -> bool {
-        !self.repeating.is_empty() || self.queues.range(1..).any(|(_, queue)| !queue.is_empty())
+        !self.repeating.is_empty() || self.queues.range(Copies::Auto..).any(|(_, queue)| !queue.is_empty())
+    }
+
+    fn has_auto(&self) -> bool {
+        self.queues.get(&Copies::Auto).is_some_and(|queue| !queue.is_empty())
+            || self.repeating.values().any(|write| write.copies == Copies::Auto)
     }
 
     /// Ends all waits, and returns the answers of the writes for which so many copies suffice.
     pub(super) fn acknowledge_all(&mut self, copies: u32) -> Vec<(Ticket, Answer)> {
         let WaitingWrites { queues, repeating, .. } = std::mem::take(self);
         let all = queues.into_values().flatten().chain(repeating);
-        all.filter(|(_, write)| write.copies <= copies).map(|((_, ticket), write)| (ticket, write.answer)).collect()
+        all.filter(|(_, write)| write.copies.least() <= copies)
+            .map(|((_, ticket), write)| (ticket, write.answer))
+            .collect()
     }
 
-    /// Answers the writes that enough members have synced, and those that have timed out.
-    pub(super) fn answer(&mut self, step: &mut Step<'_>) {
+    /// Answers the writes that enough members have synced, and those that have timed out. `written` is the time of the last own write.
+    pub(super) fn answer(&mut self, step: &mut Step<'_>, written: Hlc) {
+        self.second_copy.update(step, written, self.has_auto());
         let state = &*step.state;
         let answers = &mut step.effects.answers;
-        let need = |write: &Waiting| write.copies.max(state.meta.members.copies).max(1);
+        let auto = if self.second_copy.is_alone() { 1 } else { state.meta.members.nodes.len().clamp(1, 2) as u32 };
+        let need = |write: &Waiting| {
+            let own = if write.copies == Copies::Auto { auto } else { write.copies.least() };
+            own.max(state.meta.members.copies).max(1)
+        };
         let is_held = |write: &Waiting| holders(state, write).nth(need(write) as usize - 1).is_some();
         for queue in self.queues.values_mut() {
             while let Some(first) = queue.first_entry().filter(|first| is_held(first.get())) {

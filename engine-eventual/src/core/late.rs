@@ -46,6 +46,10 @@ pub(super) fn merge(
         if !verdict.wins {
             continue;
         }
+        match writer.step.ended_part(&key, &late) {
+            Ok(rows) => writer.step.reversals.extend(rows),
+            Err(fault) => return writer.answer(fault).map(Err),
+        }
         let mut packed = marker::pack(&late);
         planted_bug!(writer.step.state.config, EmptyMarkers, packed = Body::Tombstone);
         match writer.write_record(marker::key(&key, late.stamp), StampWindow::ANY, |_| packed)? {

@@ -1,9 +1,8 @@
 //! Leases. The members know no lease, only values that one holder renews together
 //! ([`Expiry::Renewable`]).
 //!
-//! A renewal writes each of them again, with a later deadline. It is an ordinary write, so it reaches the
-//! other members, and a later write of somebody else wins. The holder of a lease therefore sends its
-//! writes and its renewals to the same member.
+//! A renewal [changes the TTL](super::retime) of each of them, so any write of another client wins against it. It reaches only
+//! the values that its member has. The holder of a lease therefore sends its writes and its renewals to the same member.
 //!
 //! A lease that holds a lock of an earlier strong epoch needs a majority for its renewal. Otherwise a holder that is cut off
 //! would keep the lock, while a switch without its member gives the lock to another client.
@@ -14,10 +13,7 @@ use bytes::Bytes;
 use duet_proto::{Body, Error, Expiry, Hlc, LeaseChange, LeaseId, Lifetime, Outcome, Stamp, StampWindow, lock_key};
 use duet_store::{ReadError, StoreError, Update, expiring_keys};
 
-use super::{
-    Step,
-    write::{Value, Writer},
-};
+use super::{Step, write::Writer};
 
 /// The keys of the values of each lease.
 #[derive(Debug, Default)]
@@ -88,19 +84,15 @@ pub(super) fn change(
         if lease != id {
             continue;
         }
-        let value = match change {
+        let written = match change {
             LeaseChange::Renew if expiry.is_barred() => return Ok(Err(Error::LeaseNotFound { lease })),
             LeaseChange::Renew => {
                 full_ms = ttl_ms;
-                // The value stays the same, so it keeps the revisions of an earlier strong epoch.
-                // Holders of locks are recognized by them.
-                let revisions = record.body.attributes().revisions;
-                let written = |value| Value { value, lifetime: Lifetime::Renewable { lease, ttl_ms }, revisions };
-                record.live().cloned().map(written)
+                writer.retime(key, record, Lifetime::Renewable { lease, ttl_ms }, window)?
             }
-            _ => None,
+            _ => writer.stamp_and_merge(key, None, window)?,
         };
-        match writer.stamp_and_merge(key, value, window)? {
+        match written {
             Ok(written) => stamp = written,
             Err(error) if stamp.hlc > Hlc::ZERO => {
                 let why = format!("some values of the lease were written, and then: {error}");

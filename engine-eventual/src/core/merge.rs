@@ -112,8 +112,12 @@ impl Step<'_> {
                 // No later setting of this replica can be under way, so its own one has ended with its deadline.
                 let is_own = wins && old.as_ref().is_some_and(|old| old.stamp.node == self.state.config.node);
                 rows.extend(self.kept_end(key, &new, if is_own { new.stamp.hlc } else { Hlc::ZERO })?);
+                rows.extend(self.ended_part(key, &new)?);
                 if !self.plan_rows(rows) {
                     return Ok(false);
+                }
+                if wins {
+                    self.find_rival_values(key, &new, indexed, sender)?;
                 }
             }
             if let Some(old) = old.as_ref().filter(|_| !row::is_reserved(key)) {
@@ -146,6 +150,15 @@ impl Step<'_> {
         Ok(duet_typed::kept_end(&self.rows(), key, new, time)?.map(|life| (key.clone(), life)))
     }
 
+    /// Returns the rows that keep the expired part of a sum from counting again.
+    pub(super) fn ended_part(&self, key: &Bytes, new: &Record) -> Result<Vec<(Bytes, Body)>, Fault> {
+        planted_bug!(self.state.config, ExpiredSumsReturn, return Ok(Vec::new()));
+        if self.level() < Level::SAFE_DEFAULTS {
+            return Ok(Vec::new());
+        }
+        duet_typed::ended_part(&self.rows(), key, new)
+    }
+
     /// Notes the rows that a merge calls for. Returns false if this member cannot write them now. So no epoch ends
     /// with an addition that counts twice: the attempt fails, and the next one finds the reversal.
     pub(super) fn plan_rows(&mut self, rows: Vec<(Bytes, Body)>) -> bool {
@@ -166,6 +179,16 @@ impl Step<'_> {
         (new, indexed): (&Record, Stamp),
         sender: &Frontier,
     ) -> Result<(), Fault> {
+        // Only writes can conflict, and no change of a TTL. If this member has had the write, it has judged it then.
+        let indexed = if indexed == new.stamp { new.version() } else { indexed };
+        if new.version() != new.stamp
+            && (indexed.epoch < self.state.epoch || self.state.meta.frontier.includes(indexed))
+        {
+            return Ok(());
+        }
+        let old = &Record { stamp: old.version(), body: old.body.clone() };
+        let new = &Record { stamp: new.version(), body: new.body.clone() };
+
         let Some(known) = self.indexed_stamp(key, old)?.filter(|known| known.node != indexed.node) else {
             return Ok(());
         };
@@ -200,6 +223,35 @@ impl Step<'_> {
         Ok(marker.map(|marker| marker.stamp).filter(|stamp| stamp.epoch == self.state.epoch))
     }
 
+    /// Reports the losers among the values of a field, by the rule of [`Step::find_loser`].
+    fn find_rival_values(
+        &mut self,
+        key: &Bytes,
+        new: &Record,
+        indexed: Stamp,
+        sender: &Frontier,
+    ) -> Result<(), Fault> {
+        planted_bug!(self.state.config, FieldLosersUnreported, return Ok(()));
+        // The search costs a seek. It is needed only if the sender may lack a typed row.
+        if is_known(&self.registers.written.typed, indexed, sender) {
+            return Ok(());
+        }
+        let have_met = |other: Stamp| {
+            let writer = self.state.peers.get(&other.node).filter(|_| other > new.stamp);
+            other.epoch < self.state.epoch
+                || other.node == indexed.node
+                || sender.includes(other)
+                || writer.is_some_and(|writer| writer.frontier.includes(indexed))
+        };
+        let now_ms = self.cx.clock.now_ms();
+        for conflict in duet_typed::rival_values(&self.rows(), key, new, have_met, ConflictCause::Concurrent, now_ms)?
+        {
+            let wins = conflict.winner.stamp == new.stamp;
+            self.report(conflict, wins);
+        }
+        Ok(())
+    }
+
     fn find_second_type(
         &mut self,
         key: &Bytes,
@@ -208,9 +260,7 @@ impl Step<'_> {
         sender: &Frontier,
     ) -> Result<(), Fault> {
         // The search costs a seek. It is needed only if the sender may lack a value of another type.
-        let is_known = |latest: &Frontier| {
-            latest.iter().all(|(origin, hlc)| origin == indexed.node || hlc <= sender.get(origin))
-        };
+        let is_known = |latest: &Frontier| is_known(latest, indexed, sender);
         let Registers { written, indexed_to, .. } = &self.registers;
         if is_known(&written.typed) && (!row::is_reserved(key) || is_known(&written.all) && is_known(indexed_to)) {
             return Ok(());
@@ -241,4 +291,9 @@ impl Step<'_> {
             self.effects.conflicts.push(conflict);
         }
     }
+}
+
+/// Returns whether the sender of a record has all records of other origins up to some times.
+fn is_known(latest: &Frontier, indexed: Stamp, sender: &Frontier) -> bool {
+    latest.iter().all(|(origin, hlc)| origin == indexed.node || hlc <= sender.get(origin))
 }

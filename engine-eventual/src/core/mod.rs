@@ -8,6 +8,7 @@
 //! | file | role |
 //! | --- | --- |
 //! | `write.rs` | `OwnWrites`: stamps, pushes and answers the writes of clients |
+//! | `copies.rs`, `second_copy.rs` | `WaitingWrites`: holds those answers until enough members have the writes |
 //! | `session.rs` | `Sessions`: receives pushes, and fetches missing records |
 //! | `refresh.rs` | `Refresh`: keeps a first copy current |
 //! | `serve.rs` | `Walks`: sends missing records |
@@ -24,6 +25,7 @@ mod batch;
 mod chunk_size;
 mod clock;
 mod compare;
+mod conditions;
 mod converge;
 mod copies;
 mod copy_pace;
@@ -43,7 +45,9 @@ mod read;
 mod recount;
 mod refresh;
 mod registers;
+mod retime;
 mod roles;
+mod second_copy;
 mod serve;
 mod session;
 mod settlement;
@@ -383,12 +387,13 @@ impl Replica {
 
     /// Returns answers for all writes that wait for copies, if the next epoch begins with them.
     /// That is the case if this replica is a member of the base, because the writes were stamped
-    /// before the fence.
+    /// before the fence. Otherwise they are late writes, which suffices for those that need one copy.
     pub(crate) fn acknowledge_all(&mut self) -> Vec<(Ticket, Answer)> {
-        if self.converged.is_some() {
-            self.roles.writes.waiting.acknowledge_all(self.state.meta.members.nodes.len() as u32 / 2 + 1)
-        } else {
-            Vec::new()
+        let members = &self.state.meta.members;
+        match self.converged {
+            Some(_) => self.roles.writes.waiting.acknowledge_all(members.nodes.len() as u32 / 2 + 1),
+            None if members.copies <= 1 && !self.in_flight => self.roles.writes.waiting.acknowledge_all(1),
+            None => Vec::new(),
         }
     }
 

@@ -168,7 +168,7 @@ fn settle(writer: &mut Writer<'_, '_>, row: &ProvisionalRow, rest_ms: u64) -> Re
         Err(ReadError::Store(error)) => return Err(error),
     };
     let size = Some(record.body.size());
-    let Some(ttl_ms) = record.provisional_ttl_ms(key).filter(|_| record.rank(key).0 == row.version) else {
+    let Some(ttl_ms) = record.provisional_ttl_ms(key).filter(|_| record.ttl_stamp(key) == row.version) else {
         return Ok(size);
     };
     if step.state.config.has_planted(crate::Planted::OnlyWritersSettle) && record.stamp.node != step.state.config.node

@@ -168,7 +168,7 @@ impl<'a> Registers<'a> {
 
     /// Returns whether a plain key has a later version.
     pub(crate) fn is_outdated(&mut self, key: &Bytes, stamp: Stamp) -> bool {
-        row::is_plain(key) && matches!(self.get(key), Ok(Some(own)) if own.stamp > stamp)
+        row::is_plain(key) && matches!(self.get(key), Ok(Some(own)) if own.version() > stamp)
     }
 
     /// Notes that a value may have ended.
@@ -190,7 +190,7 @@ impl<'a> Registers<'a> {
         if let Some(new) = &new
             && let Some(ttl_ms) = new.provisional_ttl_ms(key)
         {
-            self.provisional.push(Unlisted { key: key.clone(), version: new.rank(key).0, ttl_ms });
+            self.provisional.push(Unlisted { key: key.clone(), version: new.ttl_stamp(key), ttl_ms });
         }
         if let Some(old) = old.filter(|old| self.indexes(meta, old.stamp)) {
             self.batch.delete(Family::Origin, self.index_key(old.stamp));

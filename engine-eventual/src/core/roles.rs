@@ -97,7 +97,7 @@ impl Roles {
         self.sessions.drive(step, &self.convergence);
         self.heal.request(step);
         self.reports.send_if_due(step)?;
-        self.writes.waiting.answer(step);
+        self.writes.answer(step);
         if step.state.meta != step.state.synced {
             self.index.trim(step);
         }
@@ -152,7 +152,10 @@ impl Roles {
                 step.send([from], Message::Refused { nonce, why: Refusal::Behind });
             }
             Message::Pull { nonce, frontier } => self.walks.serve(step, from, nonce, frontier)?,
-            Message::More { nonce, walk, sequence } => self.walks.serve_more(step, from, nonce, walk, sequence)?,
+            Message::More { nonce, walk, sequence } => {
+                self.writes.waiting.second_copy.note_progress();
+                self.walks.serve_more(step, from, nonce, walk, sequence)?;
+            }
             Message::Chunk(chunk) => {
                 if let Some(session) = self.sessions.chunk(step, from, version, chunk)? {
                     self.departed.note(session);

@@ -11,7 +11,7 @@
 //! No settlement is early, so the earliest one is the best. A member that would get a much later deadline answers with its own.
 
 use bytes::Bytes;
-use duet_proto::{Record, Stamp, planted_bug};
+use duet_proto::{Record, Stamp, planted_bug, row};
 use duet_typed::{Fault, Rows};
 
 use super::{Step, provisional, registers::end_ms};
@@ -42,6 +42,8 @@ impl Step<'_> {
             Some(_) if is_covered => return Ok(true),
             _ => return self.merge_record(key, settled, stamp, sender),
         };
+        // A forgotten end comes without its rank.
+        let settled = if settled.live().is_none() && row::is_plain(key) { own.ended(key) } else { settled };
         if !is_latest || own == settled {
             return Ok(true);
         }

@@ -4,15 +4,15 @@
 use bytes::Bytes;
 use duet_proto::{
     ActionResult, Answer, Attributes, BatchResult, Body, Change, Error, Expiry, Hlc, HlcState, KeyRange, LeaseChange,
-    Lifetime, Meta as AnswerMeta, Mode, Mutation, Op, Outcome, RequestOptions, Revisions, Stamp, StampWindow, Token,
-    origin, planted_bug, row,
+    Lifetime, Meta as AnswerMeta, Mode, Mutation, Op, Outcome, RequestOptions, Stamp, StampWindow, Token, origin,
+    planted_bug, row,
 };
 use duet_store::{ReadError, Standing, StoreError};
 
 use super::{
     Step, Ticket,
     batch::{self, unsupported},
-    copies::{Waiting, WaitingWrites},
+    copies::{Copies, Waiting, WaitingWrites},
     heal::{Heal, lost},
     late::{self, LateWrites},
     leases::{self, Leased},
@@ -29,19 +29,17 @@ use crate::{
 };
 
 /// The version of a write and its result. An error means that nothing was done, unless it is `OutcomeUnknown`.
-type Ran = Result<(Stamp, Outcome), Error>;
+pub(super) type Ran = Result<(Stamp, Outcome), Error>;
 
 /// A value to write.
 pub(super) struct Value {
     pub(super) value: Bytes,
     pub(super) lifetime: Lifetime,
-    /// The revisions of a value that stays the same.
-    pub(super) revisions: Option<Revisions>,
 }
 
 impl Value {
     pub(super) fn new(value: Bytes, lifetime: Lifetime) -> Value {
-        Value { value, lifetime, revisions: None }
+        Value { value, lifetime }
     }
 }
 
@@ -68,6 +66,11 @@ impl OwnWrites {
 
     pub(super) fn are_waiting(&self) -> bool {
         !self.waiting.is_empty()
+    }
+
+    /// Answers the writes that have their copies.
+    pub(super) fn answer(&mut self, step: &mut Step<'_>) {
+        self.waiting.answer(step, self.pushed);
     }
 
     /// Pushes the writes of this step, in messages of limited size. Each message has the time of
@@ -138,17 +141,18 @@ impl<'w, 's> Writer<'w, 's> {
             return Ok(());
         }
         let seen = token.iter().flat_map(|t| t.seen.iter()).map(|(_, hlc)| *hlc).max().unwrap_or(Hlc::ZERO);
-        let mut copies = options.copies.max(self.copies_for(&op)?);
-        if copies <= self.step.state.meta.members.copies {
-            copies = 0;
-        }
-        planted_bug!(self.step.state.config, AskedCopiesIgnored, copies = 0);
+        let mut copies = match options.copies.max(self.copies_for(&op)?) {
+            asked if asked > self.step.state.meta.members.copies.max(1) => Copies::Asked(asked),
+            _ if options.awaits_second_copy => Copies::Auto,
+            _ => Copies::OfNamespace,
+        };
+        planted_bug!(self.step.state.config, AskedCopiesIgnored, copies = copies.min(Copies::Auto));
         let window = options.stamp_window;
-        let since = window.since.filter(|_| copies <= 1);
+        let since = window.since.filter(|_| copies <= Copies::Auto);
         let window = StampWindow { after: window.after.max(seen), since, ..window };
         let earlier = self.own.unpushed.len();
         let outcome = match admit(self.step).and_then(|()| unconfirmed::check_ttls(self.step, &op)) {
-            Ok(()) if options.compares_locally => batch::run_if(self, op.actions(), window)?,
+            Ok(()) if options.compares_locally => self.run_if(op, window)?,
             Ok(()) => self.run(op, window)?,
             Err(error) => Err(error),
         };
@@ -171,7 +175,10 @@ impl<'w, 's> Writer<'w, 's> {
                         ..AnswerMeta::default()
                     },
                 };
-                if self.own.unpushed.len() == earlier && repeated.is_empty() {
+                // The first copy of a repeated write may still be on this disk only.
+                let repeats_own =
+                    since.is_some() && copies == Copies::Auto && stamp.node == self.step.state.config.node;
+                if self.own.unpushed.len() == earlier && repeated.is_empty() && !repeats_own {
                     // Nothing was written, so there is nothing to wait for.
                     self.step.effects.answers.push((ticket, Ok(answer)));
                 } else {
@@ -202,7 +209,7 @@ impl<'w, 's> Writer<'w, 's> {
             self.step.effects.fenced.push(ticket);
             return Ok(());
         }
-        let copies = late.copies;
+        let copies = if late.copies > 1 { Copies::Asked(late.copies) } else { Copies::OfNamespace };
         let merged = match admit(self.step) {
             Ok(()) => late::merge(self, late)?,
             refused => refused,
@@ -230,7 +237,7 @@ impl<'w, 's> Writer<'w, 's> {
     }
 
     /// Runs a write.
-    fn run(&mut self, op: Op, window: StampWindow) -> Result<Ran, StoreError> {
+    pub(super) fn run(&mut self, op: Op, window: StampWindow) -> Result<Ran, StoreError> {
         if let Some(since) = window.since
             && let Some(answer) = overwritten(self.step, &op, since)?
         {
@@ -284,16 +291,8 @@ impl<'w, 's> Writer<'w, 's> {
             return Ok(Err(error));
         }
         self.write_record(key, window, |hlc| {
-            let Some(Value { value, lifetime, revisions }) = value else { return Body::Tombstone };
-            let after = |ms| hlc.millis().saturating_add(ms);
-            let expiry = match lifetime {
-                Lifetime::Millis(ms) => Some(Expiry::At(after(ms))),
-                Lifetime::Renewable { lease, ttl_ms } => {
-                    Some(Expiry::Renewable { at_ms: after(ttl_ms), lease, ttl_ms })
-                }
-                Lifetime::Unlimited | Lifetime::Lease(_) => None,
-            };
-            Body::new(value, Attributes { expiry, revisions })
+            let Some(Value { value, lifetime }) = value else { return Body::Tombstone };
+            Body::new(value, Attributes { expiry: expiry_at(lifetime, hlc), revisions: None })
         })
     }
 
@@ -363,6 +362,16 @@ impl<'w, 's> Writer<'w, 's> {
     }
 }
 
+/// Returns the end of a lifetime that begins with a write at this time.
+pub(super) fn expiry_at(lifetime: Lifetime, hlc: Hlc) -> Option<Expiry> {
+    let after = |ms| hlc.millis().saturating_add(ms);
+    match lifetime {
+        Lifetime::Millis(ms) => Some(Expiry::At(after(ms))),
+        Lifetime::Renewable { lease, ttl_ms } => Some(Expiry::Renewable { at_ms: after(ttl_ms), lease, ttl_ms }),
+        Lifetime::Unlimited | Lifetime::Lease(_) => None,
+    }
+}
+
 /// Returns the answer to a later copy of a write, if the key has a newer record than the first copy found:
 /// the first copy itself, or a write that has overwritten it.
 fn overwritten(step: &Step<'_>, op: &Op, since: Hlc) -> Result<Option<(Stamp, Outcome)>, StoreError> {
@@ -373,7 +382,10 @@ fn overwritten(step: &Step<'_>, op: &Op, since: Hlc) -> Result<Option<(Stamp, Ou
     }
     let Some(key) = op.keys().next() else { return Ok(None) };
     let stamp = match step.registers.get(key) {
-        Ok(Some(record)) if record.stamp.epoch == step.state.epoch && record.stamp.hlc > since => record.stamp,
+        // A change of the TTL overwrites nothing.
+        Ok(Some(record)) if record.version().epoch == step.state.epoch && record.version().hlc > since => {
+            record.stamp
+        }
         Ok(_) | Err(ReadError::Record(_)) => return Ok(None),
         Err(ReadError::Store(error)) => return Err(error),
     };

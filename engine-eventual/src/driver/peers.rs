@@ -11,10 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::{
-    Body, EpochId, Flow, FrameSink, NamespaceId, NodeId, origin,
-    row::{self, Slot},
-};
+use duet_proto::{Body, EpochId, Flow, FrameSink, NamespaceId, NodeId, origin, row};
 use duet_store::{DiskFull, prefetch_soon};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -307,9 +304,8 @@ impl Driver {
 /// Returns whether the message needs disk space that a full disk lacks. Deletes free space.
 fn needs_disk_space(message: &Message, full: DiskFull) -> bool {
     // The removal of a sum leaves a small note.
-    let is_note = |key: &[u8]| {
-        row::is_reserved(key) && row::split_part(key).is_some_and(|(_, part)| part.slot == Slot::Removed)
-    };
+    let is_note =
+        |key: &[u8]| row::is_reserved(key) && row::split_part(key).is_some_and(|(_, part)| part.slot.is_note());
     let deletes = |key: &[u8], body: &Body| body.value().is_none() || is_note(key);
     let only_deletes = match message {
         Message::Push(push) => push.writes.iter().all(|write| deletes(&write.key, &write.body)),

@@ -70,7 +70,7 @@ impl World {
             let needed = match Row::parse(key) {
                 None => true,
                 Some(Row::Life(_)) => record.deadline().is_some_and(|end| end > self.latest_ms() + SHORT_MS),
-                Some(Row::Part(element, Part { writer, slot: Slot::Removed })) => {
+                Some(Row::Part(element, Part { writer, slot: Slot::Removed | Slot::Ended })) => {
                     let sum =
                         held.get(&row::part_key(&element, Part { writer, slot: Slot::Sum })).and_then(Count::of);
                     sum.is_some_and(|sum| sum.stamp <= Count::of(record).unwrap().stamp)

@@ -690,6 +690,11 @@ impl Host {
                     refused => drop(reply.send(refused)),
                 }
             }
+            Command::WriteApplied { id, reply } => {
+                self.dirty.insert(id);
+                self.with(id, now, Group::write_for_reader);
+                let _ = reply.send(());
+            }
             Command::Logs { reply } => {
                 let logs = self
                     .running()

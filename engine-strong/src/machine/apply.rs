@@ -315,6 +315,9 @@ impl ApplyRun<'_> {
                     let end = duet_typed::kept_end(&rows, &key, &record, Hlc::from_millis(now_ms))?;
                     own.extend(end.map(|life| (key.clone(), life)));
                 }
+                if self.level >= Level::SAFE_DEFAULTS && verdict.wins {
+                    own.extend(duet_typed::ended_part(&rows, &key, &record)?);
+                }
                 for (row, body) in own {
                     let stamp = self.next_stamp(Hlc::ZERO, node);
                     self.state.last = stamp;
@@ -554,9 +557,10 @@ impl ApplyRun<'_> {
     pub(super) fn delete(&mut self, key: Bytes, old: Option<Record>, stamp: Stamp, expired: bool) {
         // A late write may have replaced a value of an earlier epoch. The expiry of that value must not win against it.
         let may_be_replaced = expired && self.state.keep_tombstones && self.level >= Level::TAGGED;
-        let inherited = old.as_ref().map(|old| old.stamp).filter(|own| may_be_replaced && own.epoch < stamp.epoch);
-        let stamp = inherited.unwrap_or(stamp);
-        let new = self.state.keep_tombstones.then(|| Record::tombstone(stamp));
+        let inherited = old.as_ref().filter(|old| may_be_replaced && old.version().epoch < stamp.epoch);
+        let stamp = inherited.map_or(stamp, |old| old.stamp);
+        let ranked = inherited.filter(|old| old.version() != old.stamp).map(|old| old.ended(&key));
+        let new = ranked.or_else(|| self.state.keep_tombstones.then(|| Record::tombstone(stamp)));
         let update = Update::between(&key, old.as_ref(), new.as_ref(), stamp);
         self.note(&old, update.map(|update| Update { expired, ..update }));
         self.replace_silently(key, old, new);

@@ -185,6 +185,15 @@ impl<'a> BatchRun<'a> {
                         None => old.body.attributes().expiry,
                     };
                     self.put(key, value.clone().or_else(|| old.live().cloned()).unwrap_or_default(), expiry)?;
+                    // A late write must win against a change of the TTL, which has not seen it.
+                    if value.is_none()
+                        && self.owed
+                        && self.level >= Level::SAFE_DEFAULTS
+                        && old.version().epoch < self.stamp.epoch
+                        && let Some(Some(new)) = self.over.get_mut(key)
+                    {
+                        new.body = new.body.clone().retiming(old.version());
+                    }
                 }
                 Action::Delete { range, limit } => self.delete(range, *limit)?,
                 Action::Abort { reason } => return Err(Error::Aborted { reason: *reason }.into()),

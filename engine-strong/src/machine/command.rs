@@ -237,7 +237,7 @@ impl Command {
     /// # Errors
     /// If the entry contains anything but whole commands, or needs a higher level.
     pub fn decode(entry: &[u8], newest: Level) -> Result<Vec<Command>, CommandError> {
-        let levels = [Level::TIMESTAMPS, Level::TYPES, Level::ABORTS, Level::TAGGED];
+        let levels = [Level::TIMESTAMPS, Level::TYPES, Level::ABORTS, Level::TAGGED, Level::SAFE_DEFAULTS];
         let latest = FIRST + levels.iter().filter(|level| newest >= **level).count() as u8;
         let mut rest = match entry.split_first() {
             None => return Ok(Vec::new()),
@@ -268,6 +268,7 @@ impl Command {
     /// Returns the lowest version of the entries that are proposed at a feature level.
     pub(crate) fn least_version(level: Level) -> u8 {
         match level {
+            _ if level >= Level::SAFE_DEFAULTS => FIRST + 5,
             _ if level >= Level::TAGGED => FIRST + 4,
             _ if level >= Level::FINAL_DELETES => FIRST + 3,
             _ => FIRST,

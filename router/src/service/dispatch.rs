@@ -201,6 +201,7 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
     if view.cluster_level().level < Level::TAGGED {
         copy.options.key_owner = None;
     }
+    copy.options.awaits_second_copy = awaits_second_copy(router, &view, &record, request);
     let mut answer = if has_freshness {
         Box::pin(freshness::read(router, &record, copy, deadline)).await?
     } else {
@@ -274,6 +275,16 @@ fn check_copies(router: &RouterState, record: &NamespaceRecord, request: &DataRe
         }
     }
     Ok(())
+}
+
+/// Returns whether a write has `auto` copies, and another member may answer. A node that knows that it is cut off does not wait.
+fn awaits_second_copy(router: &RouterState, view: &View, record: &NamespaceRecord, request: &DataRequest) -> bool {
+    planted_bug!(router, NoSecondCopy, return false);
+    record.mode == Mode::Eventual
+        && request.op.is_write()
+        && request.options.copies == 0
+        && !view.settings_of(record.id).one_copy
+        && record.members.iter().any(|node| *node != router.config.me && !monitor::is_gone(router, *node))
 }
 
 /// Waits until this member has everything that was acknowledged before the request, or that the session has seen.

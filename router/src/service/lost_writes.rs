@@ -85,7 +85,9 @@ fn shows_data(request: &DataRequest) -> bool {
         Op::Leases { .. } => false,
         // The packages send this to join their tokens, and could not continue after the error.
         Op::Batch { actions } if actions.is_empty() => false,
-        op => !op.is_write() || op.is_conditional() || sessions::reads_beside_writes(request),
+        op => {
+            !op.is_write() || op.is_conditional() || op.changes_only_ttl() || sessions::reads_beside_writes(request)
+        }
     }
 }
 

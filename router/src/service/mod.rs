@@ -23,6 +23,7 @@
 //! | `admission` | decides whether a node without a catalog may take part |
 //! | `enrolment` | invitations, and the keys whose certificates the cluster renews |
 //! | `snapshots`, `captures`, `staging` | save and restore snapshots |
+//! | `held_states` | answers the pages of an export as of one moment |
 //! | `held_locks`, `replaced` | the locks and the last writes of a namespace that has ended |
 //! | `fallbacks` | keeps the data of an outdated replica until the new one is complete |
 //! | `recovery` | continues without lost nodes |
@@ -51,6 +52,7 @@ mod feature_level;
 mod freshness;
 mod generations;
 mod held_locks;
+mod held_states;
 mod identity;
 mod local_catalog;
 mod local_view;
@@ -73,6 +75,7 @@ mod snapshots;
 mod staging;
 mod state;
 mod storage;
+mod store_wait;
 mod survey;
 mod switch_status;
 mod system_group;

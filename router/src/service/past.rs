@@ -1,21 +1,16 @@
 //! Reads of a strong namespace as of a revision. The past does not change, so any member that has it can
 //! answer.
 
-use std::time::Duration;
-
 use duet_engine_strong::{Handle as Strong, Past, PastPage};
 use duet_proto::{
     ActionResult, Answer, BatchResult, DataRequest, EpochId, Error, KeyRange, Meta, Mode, Op, Outcome, ScanLimit,
     Stamp, readable::moment,
 };
 use duet_store::StoreError;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::{RouterState, dispatch, storage};
+use super::{RouterState, dispatch, storage, store_wait::StoreWait};
 use crate::catalog::NamespaceRecord;
-
-/// The pause between two looks for a revision that this member does not have yet.
-const PAUSE: Duration = Duration::from_millis(2);
 
 /// A time may be this far ahead of the node's clock, which differs a little from that of the client.
 const AHEAD_MS: u64 = 1000;
@@ -119,6 +114,7 @@ async fn as_of<T: Send + 'static>(
     }
     let id = record.id;
     let epoch = record.epoch;
+    let mut wait = StoreWait::new(router, record);
     loop {
         let past = match is_long {
             true => storage::long_read(router, id, read.clone()).await?,
@@ -131,7 +127,7 @@ async fn as_of<T: Send + 'static>(
             }
             Past::None if router.view().settings_of(id).history().is_none() => return Err(no_history(record.mode)),
             // Right after a switch to strong, the leader begins the history.
-            Past::Later | Past::None if Instant::now() < deadline => sleep(PAUSE).await,
+            Past::Later | Past::None if Instant::now() < deadline => wait.next().await,
             Past::Later | Past::None => {
                 let why = format!("it does not have revision {revision} yet");
                 return Err(Error::Unavailable { node: router.config.me, why });

@@ -115,6 +115,9 @@ impl Router {
         if request.options.with_deferred {
             return Box::pin(outbox::read(&self.state, request, deadline)).await;
         }
+        if request.options.holds_state || request.options.held_state.is_some() {
+            return Box::pin(super::held_states::read(&self.state, request, deadline)).await;
+        }
         dispatch::run(&self.state, request, deadline).await
     }
 

@@ -1,4 +1,4 @@
-//! The eventual writes that must wait for their session: those that read, and those that remove what their member has seen.
+//! The eventual writes that must wait for their session: those that read, and those that remove or retime what their member has seen.
 //!
 //! A plain delete wins by its stamp, so it need not wait for anything. A delete of a typed value removes only the additions
 //! that its member has seen, so it must wait for those of its session. A member that lacks them cannot tell the two cases
@@ -64,6 +64,7 @@ pub(super) fn removes_unseen(request: &DataRequest) -> bool {
     let deletes_range =
         |action: &Action| matches!(action, Action::Delete { range, .. } if range.only_key().is_none());
     request.op.actions().iter().any(deletes_range)
+        || request.op.changes_only_ttl()
         || request.op.typed_actions().any(TypedAction::removes)
         || may_remove && request.options.session_uses_types
 }

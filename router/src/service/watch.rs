@@ -24,17 +24,15 @@ use duet_proto::{
     portion::PAGE_BYTES,
 };
 use duet_store::{Commit, Feed};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
-use super::{RouterState, dispatch};
+use super::{RouterState, dispatch, store_wait::StoreWait};
 use crate::catalog::NamespaceRecord;
 
 /// While a request waits, the node checks this often whether it still gets all changes.
 const CHECK: Duration = Duration::from_secs(3);
 /// The revision of a namespace without any change.
 const NEW: u64 = 1;
-/// The pause between two looks at the disk.
-const DISK_WAIT: Duration = Duration::from_millis(1);
 
 /// A watch that is being answered.
 struct Run<'a> {
@@ -197,11 +195,12 @@ impl Run<'_> {
     /// Waits until the store has a revision of this epoch that the feed has. Only the store shows the jumps before it.
     async fn await_stored(&self, epoch: Epoch, revision: u64, deadline: Instant) -> Result<(), Error> {
         let stored = || self.router.strong.timeline(self.record.id).map_err(|error| error.at(self.router.config.me));
+        let mut wait = StoreWait::new(self.router, self.record);
         while epoch == self.record.epoch && stored()?.is_some_and(|timeline| timeline.revision < revision) {
             if Instant::now() >= deadline || self.has_moved() {
                 return Err(self.unavailable("it has not stored the latest changes yet"));
             }
-            sleep(DISK_WAIT).await;
+            wait.next().await;
         }
         Ok(())
     }
@@ -291,6 +290,7 @@ impl Run<'_> {
         }
         let place = |revision| WatchPosition::Revision { epoch, revision };
         let until = Instant::now() + CHECK;
+        let mut wait = StoreWait::new(self.router, self.record);
         loop {
             // The replica may have been removed meanwhile.
             self.end()?;
@@ -301,7 +301,7 @@ impl Run<'_> {
                     return Ok((commits.into_iter().map(commit).collect(), place(upto)));
                 }
                 // Under load, the disk is a few changes behind the feed.
-                Past::Found(_) | Past::Later if Instant::now() < until => sleep(DISK_WAIT).await,
+                Past::Found(_) | Past::Later if Instant::now() < until => wait.next().await,
                 Past::Found(_) | Past::Later => return Err(self.unavailable("its replica is being replaced")),
                 Past::Compacted(first) => return Err(begins_later(first)),
                 Past::None => return Err(self.gone()),

@@ -18,6 +18,7 @@
 //! has the bounds. Two further models cover the catalog's [`voters`], and the [`recovery`] of a group.
 //! Four small ones cover a node that is cut off: its [`deferred`] writes and their retries
 //! ([`deferred_retry`]), its [`unconfirmed_time`], and the [`range_deletes`] that its late writes meet.
+//! The last one covers [`ttl_changes`] that race with other writes.
 //!
 //! **Rules can be removed.** Every rule of `specs/switch-rules.md` is a [`Rule`](rules::Rule), and
 //! the models ask for it where the protocol depends on it. For each rule there is a counterexample
@@ -53,5 +54,6 @@ pub mod settings;
 pub mod to_eventual;
 pub mod to_strong;
 pub mod token;
+pub mod ttl_changes;
 pub mod unconfirmed_time;
 pub mod voters;

@@ -16,7 +16,7 @@ macro_rules! rules {
 
             /// Returns the number in `specs/switch-rules.md`. The rules before the numbered ones
             /// have the number 0, those of `specs/catalog.md` have 12, and those of `specs/recovery.md` 13.
-            /// Deferred writes have 14, the unconfirmed time has 15, and range deletes have 16.
+            /// Deferred writes have 14, the unconfirmed time has 15, range deletes have 16, and changes of TTLs 17.
             #[must_use]
             pub fn number(self) -> u8 {
                 match self { $(Rule::$rule => $number,)* }
@@ -233,6 +233,14 @@ rules! {
     OwedUntilAllMerged = 16;
     /// In an eventual epoch, a range delete waits until its member has the session's earlier writes.
     RangeWaitsForSession = 16;
+    /// A member changes a TTL only if it has a value.
+    TtlNeedsValue = 17;
+    /// A change of a TTL ranks right above the version that it has seen.
+    TtlRanksByVersion = 17;
+    /// A change of a TTL has a stamp of its own, which orders it among the changes of one version.
+    TtlHasOwnStamp = 17;
+    /// The end of a value keeps its rank.
+    EndKeepsRank = 17;
 }
 
 /// The rules that apply.

@@ -14,6 +14,7 @@ use crate::{
     to_eventual::{self, ToEventual},
     to_strong,
     token::{self, Token},
+    ttl_changes::{self, TtlChanges},
     unconfirmed_time::{self, UnconfirmedTime},
     voters,
 };
@@ -61,6 +62,8 @@ pub enum Setting {
     UnconfirmedTime,
     /// Range deletes and late writes.
     RangeDeletes,
+    /// Changes of a TTL beside other writes.
+    TtlChanges,
 }
 
 /// The bounds of an exploration.
@@ -95,6 +98,7 @@ impl Setting {
         Setting::DeferredRetry,
         Setting::UnconfirmedTime,
         Setting::RangeDeletes,
+        Setting::TtlChanges,
     ];
 
     /// Explores the setting with these rules.
@@ -145,6 +149,7 @@ impl Setting {
             Setting::DeferredRetry => question.of(&DeferredRetry { retries: of(2, 4), rules }),
             Setting::UnconfirmedTime => question.of(&UnconfirmedTime { ticks: of(4, 8), rules }),
             Setting::RangeDeletes => question.of(&RangeDeletes { writes: of(2, 4), rules }),
+            Setting::TtlChanges => question.of(&TtlChanges { writes: of(3, 4), rules }),
         }
     }
 }
@@ -291,5 +296,9 @@ pub const COUNTEREXAMPLES: &[(Rule, Setting, &str)] = &[
     (Rule::RangeKeptUntilShared, Setting::RangeDeletes, range_deletes::DELETED),
     (Rule::OwedUntilAllMerged, Setting::RangeDeletes, range_deletes::DELETED),
     (Rule::RangeWaitsForSession, Setting::RangeDeletes, range_deletes::DELETED),
+    (Rule::TtlNeedsValue, Setting::TtlChanges, ttl_changes::NOT_CREATED),
+    (Rule::TtlRanksByVersion, Setting::TtlChanges, ttl_changes::WRITES_WIN),
+    (Rule::TtlHasOwnStamp, Setting::TtlChanges, ttl_changes::LATEST_TTL),
+    (Rule::EndKeepsRank, Setting::TtlChanges, ttl_changes::WRITES_WIN),
     (Rule::TableByPosition, Setting::DeferredRetry, deferred_retry::ONCE),
 ];

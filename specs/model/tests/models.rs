@@ -88,6 +88,7 @@ settings! {
         deferred_retry: DeferredRetry;
         unconfirmed_time: UnconfirmedTime;
         range_deletes: RangeDeletes;
+        ttl_changes: TtlChanges;
     }
 }
 
@@ -97,7 +98,7 @@ fn every_rule_has_its_counterexample_or_is_for_speed() {
         let shown = COUNTEREXAMPLES.iter().any(|(other, ..)| other == rule);
         assert_ne!(shown, Rule::FOR_SPEED.contains(rule), "{rule:?}");
     }
-    for number in 0..=16 {
+    for number in 0..=17 {
         assert!(COUNTEREXAMPLES.iter().any(|(rule, ..)| rule.number() == number), "rule {number}");
     }
 }

@@ -76,7 +76,8 @@ impl Ends {
     /// Notes a write. It replaces the ends of the earlier values of a plain key.
     pub(super) fn note_write(&mut self, stamp: Stamp, key: &[u8]) {
         if let Some(ended) = self.keys.get_mut(key).filter(|_| row::is_plain(key)) {
-            ended.written = ended.written.max(stamp);
+            // The stamp falls if a write replaces a change of the TTL.
+            ended.written = stamp;
         }
     }
 

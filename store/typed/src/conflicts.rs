@@ -6,7 +6,11 @@ use duet_proto::{
     row::{self, Count, Row, Slot},
 };
 
-use crate::{Fault, Rows, parts::life, read::first_item};
+use crate::{
+    Fault, Rows,
+    parts::{Parts, life},
+    read::first_item,
+};
 
 /// Returns the conflict between two records of a key that have not seen each other, if the loser differs from the winner.
 #[must_use]
@@ -17,9 +21,42 @@ pub fn overwritten(
     cause: ConflictCause,
     now_ms: u64,
 ) -> Option<Conflict> {
-    let writer = |record: &Record| (record.stamp.epoch, record.stamp.node);
+    let writer = |record: &Record| (record.version().epoch, record.version().node);
     (row::is_plain(key) && writer(loser) != writer(winner) && loser.live() != winner.live())
         .then(|| new_conflict(key.clone(), cause, loser.into(), winner.into(), now_ms))
+}
+
+/// Returns the conflicts between a new value of a field or a counter, and the values of other writers. `have_met` tells whether the
+/// writer of the new value knew a version, or the other way round.
+///
+/// # Errors
+///
+/// If the rows cannot be read.
+pub fn rival_values(
+    rows: &dyn Rows,
+    row: &Bytes,
+    new: &Record,
+    have_met: impl Fn(Stamp) -> bool,
+    cause: ConflictCause,
+    now_ms: u64,
+) -> Result<Vec<Conflict>, Fault> {
+    let is_value = |row: &Bytes| row::split_part(row).is_some_and(|(_, part)| part.slot == Slot::Value);
+    let Some(one) = contribution(row, new).filter(|one| one.element.kind != Kind::Set && is_value(row)) else {
+        return Ok(Vec::new());
+    };
+    let parts = Parts::read(rows, &one.element)?;
+    let others = parts.live.iter().filter(|other| other.key != *row && is_value(&other.key));
+    let others = others.filter_map(|other| contribution(&other.key, &other.record));
+
+    let mut conflicts = Vec::new();
+    for other in others.filter(|other| other.value != one.value && !have_met(other.stamp)) {
+        let (loser, winner) = if other.stamp < one.stamp { (other, one.clone()) } else { (one.clone(), other) };
+        // An expired value has not lost to the other one.
+        if loser.stamp.hlc >= life(rows, &one.element.key)?.cut {
+            conflicts.push(new_conflict(one.element.key.clone(), cause, loser.into(), winner.into(), now_ms));
+        }
+    }
+    Ok(conflicts)
 }
 
 /// Returns the conflict of a record that was written after a restore had replaced its namespace, if clients can see that record.
@@ -83,7 +120,7 @@ pub(crate) fn contribution(row: &Bytes, record: &Record) -> Option<Item> {
     let value = match part.slot {
         Slot::Value => record.live()?.clone(),
         Slot::Sum => Count::of(record)?.sum.to_string().into(),
-        Slot::Removed | Slot::Reversal => return None,
+        Slot::Removed | Slot::Reversal | Slot::Ended => return None,
     };
     Some(Item::new(element, value, record.stamp, None))
 }

@@ -417,6 +417,7 @@ impl<'a> Editor<'a> {
         // A reversal goes with its sum. If the addition has not arrived yet, the reversal must wait for it.
         let goes = |live: &&LivePart| match live.part.slot {
             Slot::Reversal if !is_exact => parts.reversed_sum(live).is_some_and(&chosen),
+            Slot::Ended if !is_exact => parts.find(live.part.writer, Slot::Sum).is_some_and(&chosen),
             _ => chosen(live),
         };
         for LivePart { key, part, record } in parts.live.iter().filter(goes) {

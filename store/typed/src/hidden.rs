@@ -46,9 +46,7 @@ fn count_value(rows: &dyn Rows, key: Bytes, hidden: &mut Hidden) -> Result<(), F
         let Group::Element(parts) = group else { continue };
         let exists = parts.fold(cut).is_some();
         is_empty &= !exists;
-        for live in
-            parts.live.iter().filter(|live| !exists || live.has_ended(cut) || live.part.slot == row::Slot::Removed)
-        {
+        for live in parts.live.iter().filter(|live| !exists || live.has_ended(cut) || live.part.slot.is_note()) {
             count(&live.key, &live.record);
         }
     }

@@ -7,7 +7,7 @@ use duet_proto::{
 };
 
 use crate::{
-    conflicts::{contribution, overwritten, second_type},
+    conflicts::{contribution, overwritten, rival_values, second_type},
     ranges::covering,
     rows::{Fault, Rows},
 };
@@ -46,7 +46,12 @@ pub fn judge_late(
     };
     let old = rows.get(key)?;
     if let Some(old) = old.as_ref().filter(|old| old.rank(key) > late.rank(key)) {
-        return Ok(LateVerdict { wins: false, conflict: overwritten(key, late, old, ConflictCause::Late, now_ms) });
+        // A change of a TTL stands for its value only if no other member has written that.
+        let conflict = overwritten(key, late, old, ConflictCause::Late, now_ms);
+        return Ok(LateVerdict {
+            wins: false,
+            conflict: conflict.filter(|_| late.version().node == late.stamp.node),
+        });
     }
     if row::is_plain(key)
         && late.live().is_some()
@@ -58,10 +63,14 @@ pub fn judge_late(
         });
     }
     let conflict = match old
-        .filter(|old| !has_seen(old.stamp))
+        .filter(|old| !has_seen(old.version()))
         .and_then(|old| overwritten(key, &old, late, ConflictCause::Late, now_ms))
     {
         None => second_type(rows, key, late, has_seen, now_ms)?,
+        found => found,
+    };
+    let conflict = match conflict {
+        None => rival_values(rows, key, late, has_seen, ConflictCause::Late, now_ms)?.pop(),
         found => found,
     };
     Ok(LateVerdict { wins: true, conflict })
@@ -74,7 +83,7 @@ pub fn judge_late(
 fn superseded_by(rows: &dyn Rows, key: &Bytes, late: &Record) -> Result<Option<(Bytes, Record)>, Fault> {
     let epoch = late.stamp.epoch;
     let deletion = |key: Bytes| {
-        let winner = match rows.get(&key)?.filter(|plain| plain.stamp.epoch > epoch) {
+        let winner = match rows.get(&key)?.filter(|plain| plain.version().epoch > epoch) {
             None => covering(rows, &key, epoch)?,
             plain => plain,
         };
@@ -82,7 +91,7 @@ fn superseded_by(rows: &dyn Rows, key: &Bytes, late: &Record) -> Result<Option<(
     };
     match Row::parse(key).filter(|_| late.live().is_some()) {
         Some(Row::Life(key)) => deletion(key),
-        Some(Row::Part(element, part)) if part.slot != Slot::Removed => {
+        Some(Row::Part(element, part)) if !part.slot.is_note() => {
             for found in rows.range(&KeyRange::prefix(row::element_prefix(&element)))? {
                 let (other, record) = found?;
                 if row::split_part(&other)

@@ -26,7 +26,7 @@
 //! | `edit.rs` | [`Editor`]: turns a write into changes of rows |
 //! | `late.rs` | decides about late writes |
 //! | `ranges.rs` | the tombstones of ranges, for late writes |
-//! | `ends.rs` | keeps the end of a value against a later lifetime |
+//! | `ends.rs` | keeps the end of a value against a later lifetime, and against a sum that goes on |
 //! | `conflicts.rs` | describes the conflicts of a merge |
 //! | `once.rs` | additions with an id |
 //! | `sweep.rs` | removes the rows that no reader needs |
@@ -57,9 +57,9 @@ mod read;
 mod rows;
 mod sweep;
 
-pub use conflicts::{lost_to_restore, overwritten, second_type};
+pub use conflicts::{lost_to_restore, overwritten, rival_values, second_type};
 pub use edit::{Changes, Context, Deleted, Editor};
-pub use ends::kept_end;
+pub use ends::{ended_part, kept_end};
 pub use events::{events, notice};
 pub use hidden::hidden;
 pub use late::{LateVerdict, judge_late};

@@ -72,11 +72,21 @@ impl Parts {
         Count::of(&self.find(writer, Slot::Removed)?.record)
     }
 
+    /// Returns the latest version of a writer's sum that was removed, or is known to have ended.
+    pub(crate) fn gone(&self, writer: Writer, cut: Hlc) -> Option<Count> {
+        let ended = self.find(writer, Slot::Ended).and_then(|note| Count::of(&note.record));
+        ended
+            .filter(|note| note.stamp.hlc < cut)
+            .into_iter()
+            .chain(self.removed(writer))
+            .max_by_key(|note| note.stamp)
+    }
+
     /// Returns a writer's sum, and the part of it that was removed. `None` if none of its additions counts.
     pub(crate) fn sum(&self, writer: Writer, cut: Hlc) -> Option<(Count, i128)> {
         let row = self.find(writer, Slot::Sum).filter(|row| !row.has_ended(cut))?;
         let count = Count::of(&row.record)?;
-        match self.removed(writer) {
+        match self.gone(writer, cut) {
             Some(removed) if removed.stamp >= row.record.stamp => None,
             Some(removed) if removed.stamp >= count.stamp => Some((count, removed.sum)),
             // The writer has begun another sum since.
@@ -88,7 +98,7 @@ impl Parts {
     pub(crate) fn contains(&self, Reversal { writer, stamp, .. }: Reversal, cut: Hlc) -> bool {
         self.sum(writer, cut).is_some_and(|(count, _)| count.stamp <= stamp)
             && self.find(writer, Slot::Sum).is_some_and(|sum| stamp <= sum.record.stamp)
-            && self.removed(writer).is_none_or(|removed| removed.stamp < stamp)
+            && self.gone(writer, cut).is_none_or(|removed| removed.stamp < stamp)
     }
 
     /// Returns the sum to which a row refers, if the row is a reversal whose addition has arrived.

@@ -4,7 +4,7 @@
 //! | --- | --- | --- |
 //! | a lifetime that has ended | those from before the end | it goes, unless it has another deadline |
 //! | a lifetime with the note of a removal | none | it goes, unless an element is left |
-//! | the note of a removed sum | the sum, if the note covers all of it | it goes, unless the writer has added since |
+//! | the note of a removed or ended sum | the sum, if the note covers all of it | it goes, unless the writer has added since |
 //! | a receipt whose time is over | none | it goes |
 //!
 //! An exact epoch does both at once. In an eventual epoch, the members must agree before each of the two steps.
@@ -13,12 +13,12 @@ use bytes::Bytes;
 use duet_proto::{
     Body, Hlc, KeyRange, Record,
     receipt::is_receipt,
-    row::{self, Count, Life, Row, Slot},
+    row::{self, Count, Life, Part, Row, Slot},
 };
 
 use crate::{
     Editor, Fault,
-    parts::{Group, Groups, Parts, life, life_of, life_record},
+    parts::{Group, Groups, LivePart, Parts, life, life_of, life_record},
 };
 
 impl Editor<'_> {
@@ -142,13 +142,24 @@ impl Editor<'_> {
             let has_ended = |writer| parts.find(writer, Slot::Sum).is_some_and(|sum| sum.has_ended(cut));
             for live in &parts.live {
                 if live.has_ended(cut)
-                    || live.part.slot == Slot::Removed && has_ended(live.part.writer)
+                    || live.part.slot.is_note() && has_ended(live.part.writer)
                     || parts.reversed_sum(live).is_some_and(|sum| sum.has_ended(cut))
                 {
                     self.remove_row(live.key.clone(), &live.record);
+                } else if live.part.slot == Slot::Ended {
+                    self.make_final(&parts, live, cut);
                 }
             }
         }
         Ok(None)
+    }
+
+    /// Turns the note of an ended sum into that of a removed one, which needs no lifetime. No member can prolong the value any more.
+    fn make_final(&mut self, parts: &Parts, note: &LivePart, cut: Hlc) {
+        let writer = note.part.writer;
+        if let Some(gone) = parts.gone(writer, cut).filter(|gone| parts.removed(writer) != Some(*gone)) {
+            self.write(row::part_key(&parts.element, Part { writer, slot: Slot::Removed }), gone.body());
+        }
+        self.remove_row(note.key.clone(), &note.record);
     }
 }

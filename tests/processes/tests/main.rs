@@ -12,6 +12,7 @@ mod console;
 mod coordination;
 mod crashes;
 mod daemon;
+mod defaults;
 mod deferred_commands;
 mod demo;
 mod disasters;

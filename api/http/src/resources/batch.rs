@@ -38,6 +38,8 @@ enum Predicate {
     Value { key: Text, is: Text },
     HasMember { key: Text, member: Text },
     LacksMember { key: Text, member: Text },
+    Field { key: Text, field: Text, is: Text },
+    LacksField { key: Text, field: Text },
     AtLeast { key: Text, field: Option<Text>, number: Number },
     AtMost { key: Text, field: Option<Text>, number: Number },
 }
@@ -51,6 +53,7 @@ enum Step {
     DeletePrefix { prefix: Text },
     Add { key: Text, field: Option<Text>, amount: Number, id: Option<Text> },
     GetCounter { key: Text },
+    SetCounter { key: Text, number: Number },
     AddMember { key: Text, member: Text },
     RemoveMember { key: Text, member: Text },
     GetField { key: Text, field: Text },
@@ -115,6 +118,8 @@ fn condition(predicate: Predicate) -> Result<Condition, Problem> {
         Predicate::Value { key, is } => plain(key, Test::Value(Comparison::Equal, is.0)),
         Predicate::HasMember { key, member } => Condition::on(Element::member(key.0, member.0), Check::Present),
         Predicate::LacksMember { key, member } => Condition::on(Element::member(key.0, member.0), Check::Absent),
+        Predicate::Field { key, field, is } => Condition::on(Element::field(key.0, field.0), Check::Is(is.0)),
+        Predicate::LacksField { key, field } => Condition::on(Element::field(key.0, field.0), Check::Absent),
         Predicate::AtLeast { key, field, number } => Condition::on(numeric(key, field), Check::AtLeast(number.0)),
         Predicate::AtMost { key, field, number } => Condition::on(numeric(key, field), Check::AtMost(number.0)),
     })
@@ -134,6 +139,7 @@ fn action(step: Step) -> Result<Action, Problem> {
             TypedAction::addition(numeric(key, field), amount.0, id.map(|id| id.0))
         }
         Step::GetCounter { key } => TypedAction::Get(Element::counter(key.0)),
+        Step::SetCounter { key, number } => TypedAction::Put(Element::counter(key.0), number.0.to_string().into()),
         Step::AddMember { key, member } => TypedAction::Put(Element::member(key.0, member.0), Default::default()),
         Step::RemoveMember { key, member } => TypedAction::Remove(Element::member(key.0, member.0)),
         Step::GetField { key, field } => TypedAction::Get(Element::field(key.0, field.0)),

@@ -51,6 +51,7 @@ pub(crate) struct Namespace {
     phase: Phase,
     #[schema(value_type = Vec<u32>)]
     members: Vec<NodeId>,
+    /// The least number of members that sync an eventual write.
     copies: u32,
     leader: Option<u32>,
 }
@@ -71,7 +72,7 @@ pub(crate) struct Creation {
     #[serde(default)]
     #[schema(value_type = Vec<u32>)]
     members: Vec<NodeId>,
-    /// In eventual mode, the members that must sync a write. Default: 1.
+    /// In eventual mode, the members that must sync a write. By default, two as long as two answer, and otherwise one.
     copies: Option<u32>,
 }
 
@@ -114,7 +115,12 @@ pub(crate) async fn namespace(call: &Call) -> Answer {
 
 pub(crate) async fn create(call: &Call) -> Answer {
     let Creation { mode, replicas, members, copies } = call.body.json()?;
-    let new = NewNamespace { mode: mode.unwrap_or(Mode::Strong), replicas, members, copies: copies.unwrap_or(1) };
+    let new = NewNamespace {
+        mode: mode.unwrap_or(Mode::Strong),
+        replicas,
+        members,
+        copies: copies.unwrap_or(NewNamespace::AUTO_COPIES),
+    };
     document(Namespace::from(call.admin()?.create_namespace(call.name(), new).await?))
 }
 

@@ -186,6 +186,8 @@ fn element_condition(element: &Element, check: &Check) -> Value {
     let (name, fields) = match (element.kind, check) {
         (Kind::Set, Check::Present) => ("has_member", json!({})),
         (Kind::Set, Check::Absent) => ("lacks_member", json!({})),
+        (Kind::Map, Check::Is(value)) => ("field", json!({ "is": text(value) })),
+        (Kind::Map, Check::Absent) => ("lacks_field", json!({})),
         (_, Check::AtLeast(bound)) => ("at_least", json!({ "number": number(*bound) })),
         (_, Check::AtMost(bound)) => ("at_most", json!({ "number": number(*bound) })),
         (kind, Check::Present) => ("compare", json!({ "type": kind, "exists": true })),

@@ -158,9 +158,7 @@ impl Show<'_> {
     async fn waiting(&self, nodes: &mut Playground, dead: NodeId) -> Result<(), Failure> {
         watch::waits_for(self.client, strong::NAMESPACE, dead).await?;
         let before = self.unicode.acknowledged();
-        detail(&format!(
-            "the switch waits for node {dead}: with copies = 1, it may be the only node with an acknowledged write"
-        ));
+        detail(&format!("the switch waits for node {dead}: it may have acknowledged a write alone"));
         sleep(A_WHILE).await;
         detail(&format!(
             "clients can still write: {} more writes were acknowledged",

@@ -97,7 +97,7 @@ impl<'a> LostWrites<'a> {
             Some(Row::Part(element, part)) => {
                 let open = self.open.get_or_insert(OpenElement { element, rows: Vec::new(), written_since });
                 open.written_since |= written_since;
-                if is_lost && part.slot != Slot::Reversal {
+                if is_lost && !matches!(part.slot, Slot::Reversal | Slot::Ended) {
                     open.rows.push((part, on_disk.cloned(), present.cloned()));
                 }
             }

@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use super::{Input, Listing, Reservation, ask, patient, unexpected, warn_if_incomplete};
 use crate::{
     args::RestoreSnapshot,
-    continuity::{accept_deferred, protect, reaches},
+    continuity::{accept_deferred, can_fix_replicas, protect, reaches},
 };
 
 /// The keys of clients in one request.
@@ -72,6 +72,7 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
         count: selected.len() as u32,
         reservations: Vec::new(),
         staged: BTreeMap::new(),
+        fixed: BTreeSet::new(),
         failed: BTreeMap::new(),
     };
     let restored = restorer.restore(&mut input).await;
@@ -123,6 +124,8 @@ struct Restorer<'a> {
     count: u32,
     reservations: Vec<Reservation>,
     staged: BTreeMap<NodeId, u32>,
+    /// The namespaces that get their saved, fixed replicas.
+    fixed: BTreeSet<NamespaceName>,
     /// The nodes that get no further blocks. They copy the data from the others later.
     failed: BTreeMap<NodeId, ClientError>,
 }
@@ -149,6 +152,9 @@ impl Restorer<'_> {
                 let progress = format!("{done} of {} namespaces are restored, {next} {}", loaded.len(), new.name);
                 Failure::from(error).context(progress)
             })?;
+            if self.fixed.contains(&new.name) {
+                self.admin.set_automatic(new.name.as_str(), false).await?;
+            }
             listing.add(&new.name, &new.saved, new.contents);
         }
         for new in loaded.iter().filter(|new| input.supplement().one_copy.contains(&new.saved.name)) {
@@ -224,14 +230,7 @@ impl Restorer<'_> {
             ));
             saved.timeline.give_up_history(saved.timeline.revision);
         }
-        let place = SnapshotRequest::Place {
-            name: name.clone(),
-            members: saved.settings.replication.members,
-            staged: self.staged.clone(),
-        };
-        let SnapshotAnswer::Members(members) = ask(&self.admin, None, place).await? else {
-            return Err(unexpected().into());
-        };
+        let members = self.place(&name, &saved, input.supplement()).await?;
         members.iter().for_each(|node| *self.staged.entry(*node).or_default() += 1);
         let Some(contents) = self.send_blocks(id, &members, input).await? else { return Ok(None) };
         let absent = members.iter().copied().filter(|node| self.failed.contains_key(node)).collect();
@@ -245,6 +244,28 @@ impl Restorer<'_> {
             members,
             absent,
         }))
+    }
+
+    /// Returns the members of a restored namespace. The placement of a namespace that it replaces is newer than the saved one.
+    async fn place(
+        &mut self,
+        name: &NamespaceName,
+        saved: &SavedNamespace,
+        supplement: &Supplement,
+    ) -> Result<Vec<NodeId>, ClientError> {
+        if let Some((_, nodes)) = supplement.fixed.iter().find(|(fixed, _)| *fixed == saved.name)
+            && !self.existing.contains_key(name)
+            && can_fix_replicas(self.client, name, nodes).await
+        {
+            self.fixed.insert(name.clone());
+            return Ok(nodes.clone());
+        }
+        let members = saved.settings.replication.members;
+        let place = SnapshotRequest::Place { name: name.clone(), members, staged: self.staged.clone() };
+        match ask(&self.admin, None, place).await? {
+            SnapshotAnswer::Members(members) => Ok(members),
+            _ => Err(unexpected()),
+        }
     }
 
     /// Sends each block to all members, and reads the next one meanwhile.

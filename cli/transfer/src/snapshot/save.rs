@@ -44,6 +44,7 @@ pub(super) async fn run(client: &Client, args: &SaveSnapshot, printer: Printer) 
     header.namespaces.retain(|name| args.namespaces.is_empty() || args.namespaces.contains(name));
     supplement.protected.retain(|name| header.namespaces.contains(name));
     supplement.one_copy.retain(|name| header.namespaces.contains(name));
+    supplement.fixed.retain(|(name, _)| header.namespaces.contains(name));
     supplement.deferred.retain(|name| header.namespaces.contains(name));
     let mut all = BTreeMap::from_iter(
         all.into_iter()

@@ -36,9 +36,18 @@ def namespaces(nodes: Nodes) -> Operation[list[NamespaceInfo]]:
 
 
 def create_namespace(
-    nodes: Nodes, name: str, mode: Mode = "strong", *, replicas: int | None = None, members: Sequence[int] = (), copies: int = 1
+    nodes: Nodes,
+    name: str,
+    mode: Mode = "strong",
+    *,
+    replicas: int | None = None,
+    members: Sequence[int] = (),
+    copies: int | None = None,
 ) -> Operation[NamespaceInfo]:
-    """Creates a namespace, either with a number of `replicas` or on the nodes in `members`."""
+    """Creates a namespace, either with a number of `replicas` or on the nodes in `members`.
+
+    Without `copies`, an eventual write waits for a second replica as long as one answers.
+    """
     ids = _node_ids(members, "members")
     if ids and replicas not in (None, len(ids)):
         raise invalid(f"`replicas` is {replicas}, but `members` names {len(ids)} nodes; give only one of them")
@@ -47,7 +56,7 @@ def create_namespace(
         "mode": _mode(mode, "mode"),
         "replicas": None if replicas is None else integer(replicas, "replicas", 1),
         "members": ids,
-        "copies": integer(copies, "copies", 0),
+        "copies": None if copies is None else integer(copies, "copies", 0),
     }
     return request(nodes, "PUT", path_of(name), creation)
 

@@ -42,6 +42,10 @@ def get_counter(key: Data) -> Step:
     return Step({"get_counter": {"key": key_text(key)}})
 
 
+def set_counter(key: Data, number: int) -> Step:
+    return Step({"set_counter": {"key": key_text(key), "number": integer(number, "number")}})
+
+
 def add_member(key: Data, member: Data) -> Step:
     return Step({"add_member": {"key": key_text(key), "member": to_text(member, "member")}})
 

@@ -32,6 +32,15 @@ def lacks_member(key: Data, member: Data) -> Condition:
     return Condition({"lacks_member": {"key": key_text(key), "member": to_text(member, "member")}})
 
 
+def field(key: Data, field: Data, expected: Data) -> Condition:
+    """Demands that a field of a map has this value."""
+    return Condition({"field": {"key": key_text(key), "field": to_text(field, "field"), "is": to_text(expected, "expected")}})
+
+
+def lacks_field(key: Data, field: Data) -> Condition:
+    return Condition({"lacks_field": {"key": key_text(key), "field": to_text(field, "field")}})
+
+
 def at_least(key: Data, number: int, *, field: Data | None = None) -> Condition:
     return Condition({"at_least": _bound(key, number, field)})
 

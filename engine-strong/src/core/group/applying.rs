@@ -94,6 +94,12 @@ impl Group {
         self.applier.write(self.id, Batch::new(), &mut self.raw, cx)
     }
 
+    /// Writes the applied changes, and applies the entries that a follower has gathered in the next step.
+    pub(crate) fn write_for_reader(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
+        self.check_all = true;
+        self.write_applied(cx)
+    }
+
     /// Cuts the part of the log that no member needs. The leader tells the members which part that
     /// is.
     fn compact_log(&mut self, cx: &mut StepContext<'_>) {

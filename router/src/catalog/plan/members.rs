@@ -16,9 +16,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duet_engine_eventual::{Change, Frontier};
-use duet_proto::{Error, Level, Mode, NamespaceName, NodeId, limits};
+use duet_proto::{Error, Level, Mode, NamespaceName, NamespaceSettings, NodeId, limits};
 
-use super::{Goal, Plan, changing, copy, find, invalid, refuse_system};
+use super::{Goal, Plan, changing, copy, find, invalid, refuse_system, settings};
 use crate::catalog::{Electorate, Entry, Key, NamespaceRecord, NamespaceState, View};
 
 /// Earlier sets of members for which a change may wait at the same time.
@@ -59,8 +59,16 @@ pub(super) fn check_enough(copies: u32, nodes: &[NodeId]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Plans another value of `copies`.
+/// Plans another value of `copies`. 0 stands for `auto`, which promises only one copy to switches, moves and snapshots: without
+/// an answer from a member, the others cannot know whether it has written alone.
 pub(super) fn set_copies(view: &View, name: &NamespaceName, copies: u32) -> Result<Plan, Error> {
+    let plan = set_least_copies(view, name, copies.max(1))?;
+    let id = find(view, name)?.record.id;
+    let settings = NamespaceSettings { one_copy: copies == 1, ..view.settings_of(id).clone() };
+    Ok(settings::store(plan, view, name, id, &settings))
+}
+
+fn set_least_copies(view: &View, name: &NamespaceName, copies: u32) -> Result<Plan, Error> {
     refuse_system(name)?;
     let entry = find(view, name)?;
     let nodes = target(&entry.record).nodes;

@@ -10,7 +10,7 @@ use duet_proto::{
     readable::span,
     recovery::Recovered,
     revision,
-    snapshot::{Header, Publication, Replication, SavedNamespace},
+    snapshot::{Header, Publication, Replication, SavedNamespace, SavedTimeline},
 };
 
 use super::{
@@ -185,11 +185,23 @@ fn restored_settings(view: &View, new: &Publication) -> NamespaceSettings {
         pinned: present.pinned || saved.pinned,
         protected: present.protected,
         deferred: present.deferred,
+        one_copy: false,
         leader_zone: present.leader_zone.or(saved.leader_zone),
         automatic: saved.automatic,
         compact_to: saved.compact_to,
         unknown: present.unknown,
     }
+}
+
+/// Returns the saved revisions. Clients may know the same numbers from an earlier namespace with the new name, and would take the
+/// changes of another namespace for its own.
+fn timeline(view: &View, new: &Publication, revision: u64) -> SavedTimeline {
+    let was_in_use = view.id(&new.name).is_some() || view.last_revision(&new.name).max(view.reached(&new.name)) > 0;
+    let mut timeline = new.saved.timeline.clone();
+    if was_in_use && new.name != new.saved.name {
+        timeline.give_up_history(revision);
+    }
+    timeline
 }
 
 fn record(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<NamespaceRecord, Error> {
@@ -221,7 +233,7 @@ fn record(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<
         restored: Some(Restored {
             epoch,
             blocks: new.contents.blocks,
-            timeline: saved.timeline.clone(),
+            timeline: timeline(view, new, revision),
             history: saved.settings.history,
             revision,
             replaced_ms: (old.is_some_and(has_eventual_replicas) && view.cluster_level().level >= Level::TAGGED)

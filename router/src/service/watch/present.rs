@@ -10,9 +10,9 @@ use duet_proto::{
     WatchPosition, next_key, planted_bug, row,
 };
 use duet_store::{Commit, Gap};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::{DISK_WAIT, Run};
+use super::{Run, StoreWait};
 
 impl Run<'_> {
     /// Returns the next page of present entries, and the changes of those that were returned before. `scanned` is the last
@@ -130,6 +130,7 @@ impl Run<'_> {
             WatchPosition::Revision { epoch, revision } if *epoch >= id.epoch => *revision,
             _ => 0,
         };
+        let mut wait = StoreWait::new(self.router, self.record);
         loop {
             let page = match op {
                 Op::Items(scan) => self.router.strong.present_items(id, scan),
@@ -139,7 +140,7 @@ impl Run<'_> {
             // Under load, the disk is a few changes behind the feed.
             match page.map_err(|error| error.at(self.router.config.me))? {
                 Some(page) if page.0 >= least => return Ok(page),
-                _ if Instant::now() < deadline => sleep(DISK_WAIT).await,
+                _ if Instant::now() < deadline => wait.next().await,
                 _ => return Err(self.unavailable("its replica is being replaced")),
             }
         }

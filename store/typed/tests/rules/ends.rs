@@ -1,8 +1,10 @@
 //! Ends that a later lifetime must not undo, and deletes of ranges that a late write must not undo.
 
+use bytes::Bytes;
 use duet_proto::{Element, Hlc, KeyRange, Mode, Record, TypedAction, row};
+use duet_typed::Editor;
 
-use crate::{Replica, expire, heal, put};
+use crate::{Replica, add, expire, heal, put, visits};
 
 /// Merges the rows of another replica at a time, with the row that keeps the end of the cart.
 fn receive(replica: &mut Replica, other: &Replica, time_ms: u64) {
@@ -65,4 +67,37 @@ fn a_late_element_stays_out_of_a_deleted_range() {
     base.rows.insert(duet_typed::range_tombstone(&KeyRange::prefix("carts/")), Record::tombstone(base.cx.stamp));
     base.merge_late(&away);
     assert_eq!((base.value(&inside), base.value(&outside).as_deref()), (None, Some("1")));
+}
+
+#[test]
+fn an_expired_sum_stays_gone_after_the_sweep_unless_its_writer_has_prolonged_it() {
+    for (is_prolonged, expected) in [(false, "1"), (true, "6")] {
+        let mut a = Replica::new(1);
+        let mut b = Replica::new(2);
+        b.at(1, add(5));
+        a.merge(&b);
+        a.at(2, expire("visits", Some(8)));
+        a.reach(20);
+        is_prolonged.then(|| b.at(3, expire("visits", Some(1000))));
+        b.at(30, add(1));
+
+        // The sum arrives before the lifetime.
+        a.cx.stamp.hlc = Hlc::from_millis(40);
+        for (key, record) in &b.rows {
+            let written = duet_typed::ended_part(&a, key, record).unwrap();
+            a.rows.extend(written.into_iter().map(|(row, body)| (row, Record { stamp: a.cx.stamp, body })));
+        }
+        assert_eq!(heal(&mut a, &mut b, &visits()).as_deref(), Some(expected));
+
+        let life = row::life_key(b"visits");
+        let Some(time) = a.rows[&life].litter(&life) else { continue };
+        a.cx.stamp.hlc = Hlc::from_millis(50);
+        let mut editor = Editor::new(&a, a.cx);
+        editor.sweep(&life, time, Bytes::new(), &mut 10).unwrap();
+        editor.finish(&life, time, &mut 10).unwrap();
+        let changes = editor.into_changes();
+        a.rows.extend(changes.into_iter().map(|(row, record)| (row, record.unwrap())));
+        assert!(a.rows[&life].live().is_none());
+        assert_eq!(a.value(&visits()).as_deref(), Some(expected));
+    }
 }

@@ -25,7 +25,7 @@ const STRONG_SET: &str = "the same, strong";
 pub(crate) async fn run(options: Options) -> Result<()> {
     let (plain, tls) = (Redis::start(false).await?, Redis::start(true).await?);
     let nodes = Nodes::start(options.connections).await?;
-    let ours = nodes.namespace("bench", NewNamespace::eventual()).await?;
+    let ours = nodes.namespace("bench", NewNamespace { copies: 1, ..NewNamespace::eventual() }).await?;
     let (plain, tls) = (plain.connections(CONNECTIONS).await?, tls.connections(CONNECTIONS).await?);
     let systems =
         || [System::new(DUET, ours.clone()), System::new(PLAIN, plain.clone()), System::new(TLS, tls.clone())];
@@ -42,7 +42,7 @@ pub(crate) async fn run(options: Options) -> Result<()> {
         name,
         sides: systems.into_iter().map(|system| (system, put.clone())).collect(),
     };
-    let typed = nodes.namespace("typed", NewNamespace::eventual()).await?;
+    let typed = nodes.namespace("typed", NewNamespace { copies: 1, ..NewNamespace::eventual() }).await?;
     let counters = [
         System::new(DUET, typed.iter().cloned().map(Counters).collect()),
         System::new(PLAIN, plain.iter().cloned().map(Counters).collect()),

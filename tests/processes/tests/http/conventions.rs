@@ -80,6 +80,27 @@ fn keys_arrive_unchanged_and_wrong_requests_change_nothing() -> Result<()> {
 
 #[test]
 #[ignore = "make test-all: needs other programs"]
+fn a_field_and_a_counter_are_compared_and_set_in_one_step() -> Result<()> {
+    let steps = r#"
+        POST ns/n/batch {"if":[{"lacks_field":{"key":"m","field":"f"}}],"then":[{"set_field":{"key":"m","field":"f","value":"1"}}]} -> 200 "held":true
+        POST ns/n/batch {"if":[{"lacks_field":{"key":"m","field":"f"}}],"then":[{"set_field":{"key":"m","field":"f","value":"2"}}]} -> 200 "held":false
+        POST ns/n/batch {"if":[{"field":{"key":"m","field":"f","is":"2"}}],"then":[{"set_counter":{"key":"c","number":2}}]} -> 200 "held":false
+        POST ns/n/batch {"if":[{"field":{"key":"m","field":"f","is":"1"}}],"then":[{"set_counter":{"key":"c","number":1}}]} -> 200 "held":true
+        GET ns/n/counters/c?freshness=quorum -> 200 1
+        "#;
+    served("strong")?.script(&[], steps);
+
+    // With two copies, both members have each write before its answer.
+    let served = served("eventual")?;
+    served.duet("ns set-copies n 2")?;
+    let first = steps.trim().lines().next().unwrap().replace(r#"200 "held":true"#, "409 unsupported");
+    served.script(&[], &first);
+    served.script(&["-HDuet-Compare: replica"], steps);
+    Ok(())
+}
+
+#[test]
+#[ignore = "make test-all: needs other programs"]
 fn a_write_with_a_key_runs_once_through_all_nodes_and_both_switches() -> Result<()> {
     let served = served("strong")?;
     let add = |node, key: &str| served.send(node, "POST ns/n/counters/c 5", &[&format!("-HIdempotency-Key: {key}")]);

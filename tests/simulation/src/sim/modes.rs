@@ -11,17 +11,17 @@ use tokio::time::{Instant, sleep};
 
 use super::{Bug, Finding, Plan, World, newest_level, simulate, text, until};
 
-const NAME: &str = "shop";
+pub(super) const NAME: &str = "shop";
 
 /// A cluster with one namespace, and a handle for each of its members.
-struct Shop {
-    world: World,
-    client: Client,
-    members: [Namespace; 3],
+pub(super) struct Shop {
+    pub(super) world: World,
+    pub(super) client: Client,
+    pub(super) members: [Namespace; 3],
 }
 
 impl Shop {
-    async fn open(plan: &Plan, planted: Option<Bug>, new: NewNamespace) -> Result<Shop, String> {
+    pub(super) async fn open(plan: &Plan, planted: Option<Bug>, new: NewNamespace) -> Result<Shop, String> {
         let mut world = World::start(plan, planted).await?;
         let (client, _) = world.create(NAME, new).await?;
         newest_level(&client).await?;
@@ -34,7 +34,7 @@ impl Shop {
         Ok(Shop { world, client, members })
     }
 
-    async fn switch(&self, to: Mode, without: &[NodeId]) -> Result<(), String> {
+    pub(super) async fn switch(&self, to: Mode, without: &[NodeId]) -> Result<(), String> {
         let admin = self.client.admin();
         until(async || {
             admin.switch_mode(NAME, to, without.to_vec()).await.map_err(text)?;
@@ -45,7 +45,7 @@ impl Shop {
 }
 
 /// Compares an answer with a value, or with the code of an error.
-fn expect<T: Debug + PartialEq>(
+pub(super) fn expect<T: Debug + PartialEq>(
     what: &str,
     found: Result<T, ClientError>,
     right: Result<T, &str>,
