@@ -201,6 +201,13 @@ pub(super) const KEYS: &[Key] = &[
          found a second cluster",
     ),
     key(
+        "new_cluster",
+        Kind::Choice(&["closed", "open"]),
+        Default("closed"),
+        "Whether clients of a new cluster need grants; `open` suits a cluster for tests. Use the same word on all founders. \
+         It has no effect on a cluster that exists",
+    ),
+    key(
         "zone",
         Kind::Zone,
         Absent("paris"),
@@ -278,13 +285,6 @@ pub(super) const KEYS: &[Key] = &[
         Refused("1=a.example:7400,2=b.example:7400,3=c.example:7400"),
         "Nodes that form the new cluster as soon as all of them have started. Use the same list on every node. \
          On nodes that join later, leave out founders that were lost",
-    ),
-    key(
-        "new_cluster",
-        Kind::Choice(&["closed", "open"]),
-        Default("closed"),
-        "Whether clients of a new cluster need grants; `open` suits a cluster for tests. Use the same word on all founders. \
-         It has no effect on a cluster that exists",
     ),
     key(
         "expect",

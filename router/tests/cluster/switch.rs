@@ -102,12 +102,12 @@ async fn there_and_back_under_load_nothing_is_lost() {
 
 /// Each step follows the previous one without delay. The clock is virtual: messages take no time
 /// and a sync takes a millisecond. A switch needs sixteen consecutive syncs, and six on the way
-/// back.
+/// back. An eventual write then waits for its second copy.
 #[tokio::test(start_paused = true)]
 async fn no_member_pauses_while_writes_wait() {
     let cluster = Cluster::start(3).await;
     cluster.create_eventual(1, "n", &[], 1).await;
-    for (to, most) in [(Mode::Strong, 20), (Mode::Eventual, 8), (Mode::Strong, 20)] {
+    for (to, most) in [(Mode::Strong, 20), (Mode::Eventual, 9), (Mode::Strong, 20)] {
         cluster.put(1, "n", "a", "1").await;
         agree(&cluster, &[1, 2, 3]).await;
         ask(&cluster, 1, to, &[]).await;

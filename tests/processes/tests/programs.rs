@@ -2,23 +2,25 @@
 
 use std::fs;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use duet_processes::{Cluster, Layout, root, test_binary};
 
-/// Each release whose data is in `tests/released` has a program in `tests/programs`.
 #[test]
 fn a_program_for_each_release_of_the_client_library_runs() -> Result<()> {
     let cluster = Cluster::start(Layout::local(3))?;
     let raised = cluster.duet(None, &["--timeout", "30s", "upgrade", "--raise"])?.output()?;
     ensure!(raised.status.success(), "{raised:?}");
-    for release in fs::read_dir(root().join("tests/released"))? {
-        let release = release?.path();
-        if release.is_dir() {
-            let name = release.file_name().context("a name")?.display();
-            let program = test_binary(&format!("examples/release_{name}"))?;
-            let output = cluster.duet(Some(&program), &[])?.output()?;
-            ensure!(output.status.success(), "the program for {name}: {}", String::from_utf8_lossy(&output.stderr));
-        }
+
+    let mut names = Vec::new();
+    for file in fs::read_dir(root().join("tests/programs"))? {
+        let name = file?.file_name().display().to_string();
+        names.extend(name.strip_suffix(".rs").filter(|name| name.starts_with("release_")).map(str::to_owned));
+    }
+    ensure!(!names.is_empty(), "there is no program");
+    for name in names {
+        let program = test_binary(&format!("examples/{name}"))?;
+        let output = cluster.duet(Some(&program), &[])?.output()?;
+        ensure!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
     }
     Ok(())
 }

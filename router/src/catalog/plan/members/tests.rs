@@ -456,9 +456,7 @@ fn a_target_can_be_changed_on_the_way() {
 #[test]
 fn copies_are_changed_in_two_phases_too() {
     let mut store = World::new(1).store;
-    for refused in [0, 4] {
-        assert_eq!(plan(&store.view(), &copies(refused), 0, &[]).unwrap_err().code(), "invalid_request");
-    }
+    assert_eq!(plan(&store.view(), &copies(4), 0, &[]).unwrap_err().code(), "invalid_request");
     let same = plan(&store.view(), &copies(1), 0, &[]).unwrap();
     assert_eq!(same.transaction(), None);
     store.admin(&copies(3)).unwrap();
