@@ -62,7 +62,7 @@ impl AdminHandle {
             _ => self.cluster.run(policy, request.into()).await?,
         };
         if write {
-            self.cluster.refresh(policy.deadline).await;
+            self.cluster.refresh_from(Some(answer.from.node), policy.deadline).await;
         }
         Ok(answer)
     }
@@ -73,7 +73,12 @@ impl AdminHandle {
     /// [`ClientError`].
     pub async fn run_repeatable(&self, only_node: Option<NodeId>, request: Admin) -> Result<NodeAnswer, ClientError> {
         let policy = RequestPolicy { only_node, write: has_effect(&request), ..self.policy() };
-        self.cluster.run(policy, request.into()).await
+        let gives_a_name = matches!(&request, Admin::Snapshot(step) if matches!(**step, SnapshotRequest::Publish(_)));
+        let answer = self.cluster.run(policy, request.into()).await?;
+        if gives_a_name {
+            self.cluster.refresh_from(Some(answer.from.node), policy.deadline).await;
+        }
+        Ok(answer)
     }
 
     /// Reads the catalog, or without a quorum the view of one node. After one such read, the next ones do not wait for a quorum.
@@ -116,8 +121,9 @@ impl AdminHandle {
         loop {
             policy.precondition.id = self.cluster.namespace_id(name);
             let answer = self.cluster.run(policy, request.clone().into()).await;
-            // A request that does not find its namespace fetches the topology.
-            let refused = matches!(answer, Err(ClientError::Cluster(Error::NamespaceNotFound { .. })));
+            // A request that does not find its namespace fetches the topology. A node that is cut off may have answered last.
+            let refused =
+                matches!(answer, Err(ClientError::Cluster(Error::NamespaceNotFound { .. } | Error::NoQuorum { .. })));
             if !refused || self.cluster.namespace_id(name).is_none_or(|id| Some(id) == policy.precondition.id) {
                 return answer;
             }

@@ -387,11 +387,17 @@ impl Cluster {
     /// Fetches the topology, unless another request does so meanwhile. If it fails, the request
     /// that needs the topology will fail too, and report the reason.
     pub(crate) async fn refresh(&self, deadline: Instant) {
+        self.refresh_from(None, deadline).await;
+    }
+
+    /// Like [`Cluster::refresh`], but first asks a node that has just read the catalog. Another one may be cut off.
+    pub(crate) async fn refresh_from(&self, favourite: Option<NodeId>, deadline: Instant) {
         let deadline = deadline.min(Instant::now() + TOPOLOGY_TIMEOUT);
         let before = self.fetches.load(SeqCst);
         let Ok(Ok(_permit)) = timeout_at(deadline, self.fetching.acquire()).await else { return };
         if self.fetches.load(SeqCst) == before
-            && let Err(error) = self.fetch_topology(self.policy(deadline, TOPOLOGY_TIMEOUT)).await
+            && let Err(error) =
+                self.fetch_topology(RequestPolicy { favourite, ..self.policy(deadline, TOPOLOGY_TIMEOUT) }).await
         {
             tracing::debug!(%error, "cannot fetch the cluster's topology");
         }

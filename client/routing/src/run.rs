@@ -260,7 +260,7 @@ impl<'a> RequestRun<'a> {
             && self.cluster.last_topology().is_some_and(|known| known.nodes.iter().all(|info| info.id != node))
         {
             // The node may be newer than this client.
-            self.learn_topology().await;
+            self.learn_topology(None).await;
         }
         loop {
             let now = Instant::now();
@@ -746,8 +746,9 @@ impl<'a> RequestRun<'a> {
                 self.pause(now);
             }
             ErrorAction::LearnTopology => {
-                let forgotten = matches!(error, Error::NamespaceNotFound { .. }) && self.forget_namespace(epoch);
-                self.learn_topology().await;
+                let is_missing = matches!(error, Error::NamespaceNotFound { .. });
+                let forgotten = is_missing && self.forget_namespace(epoch);
+                self.learn_topology(is_missing.then_some(connection.node)).await;
                 if forgotten && !self.is_uncertain() {
                     self.restart_with_new_plan();
                 }
@@ -798,9 +799,9 @@ impl<'a> RequestRun<'a> {
         }
     }
 
-    async fn learn_topology(&mut self) {
+    async fn learn_topology(&mut self, from: Option<NodeId>) {
         // Boxed: the topology is fetched by a request like this one.
-        Box::pin(self.cluster.refresh(self.end())).await;
+        Box::pin(self.cluster.refresh_from(from, self.end())).await;
         self.restart_if_replaced();
     }
 
@@ -808,7 +809,7 @@ impl<'a> RequestRun<'a> {
     /// completed it, and soon all of them will.
     async fn wait_for_change(&mut self) {
         if !self.has_untried_members() {
-            self.learn_topology().await;
+            self.learn_topology(None).await;
             self.tried.clear();
         }
         self.next_attempt = Some(Instant::now() + self.cluster.short_pause(self.delays));

@@ -107,7 +107,10 @@ pub use resuming::{run_forgotten_delete, run_missed_end, run_paged_end};
 pub use returning::run_returning_member;
 pub use rewinds::{run_past_times, run_rewind};
 pub use routes::run_routes;
-pub use saves::{run_backup_after_switch, run_cut_off_old_backup, run_cut_off_save, run_saves_before_late_writes};
+pub use saves::{
+    run_backup_after_switch, run_cut_off_old_backup, run_cut_off_save, run_restore_beside_cut_off,
+    run_saves_before_late_writes,
+};
 pub use second_copies::run_second_copies;
 pub use sessions::{SessionCase, run_sessions};
 pub use settings::run_settings;

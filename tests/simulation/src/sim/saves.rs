@@ -2,8 +2,9 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use duet_client::NewNamespace;
+use duet_client::{NewNamespace, SettingsChange};
 use duet_proto::{Epoch, Grant, Grantee, Mode, NodeId, Right, Role, portion::Shrunk};
+use duet_transport::sim::Link;
 use tokio::time::sleep;
 
 use super::{
@@ -186,6 +187,38 @@ pub fn run_saves_before_late_writes(seed: u64, planted: Option<Bug>) -> Result<(
             saved.await.map_err(|error| format!("{words:?} fails although the late write has arrived: {error}"))?;
         }
         run.finish().await
+    })
+}
+
+/// Replaces a namespace while the majority is slow, and the command also reaches a node that is cut off and answers at once.
+///
+/// # Errors
+/// If the restore fails, or does not bring the saved value back.
+pub fn run_restore_beside_cut_off(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    let lonely = 1 + seed as u32 % 3;
+    simulate(seed, async {
+        let mut run = Run::start(seed, 3, "", planted).await?;
+        let folder = tempfile::tempdir().map_err(text)?;
+        let file = folder.path().join("stock.duet").display().to_string();
+        run.create("stock", NewNamespace::strong()).await?;
+        newest_level(&run.client).await?;
+        run.admin.change_settings("stock", SettingsChange::default().deferred(true)).await.map_err(text)?;
+        let stock = run.client.namespace("stock").map_err(text)?;
+        stock.put("tea", "saved").await.map_err(text)?;
+        duet(&run.client, &["snapshot", "save"], &file, None).await?;
+
+        run.world.set_links(&Link::distant(Duration::from_millis(80), 0.0, 100));
+        run.world.cut(&[lonely], false, true);
+        sleep(Duration::from_secs(10)).await;
+        for client in 3..7 {
+            until(async || stock.put("tea", "later").await.map_err(text)).await?;
+            let operator = run.world.client(client, Role::Admin).await?;
+            duet(&operator, &["snapshot", "restore", &file, "stock"], "--replace", None).await?;
+            let found = until(async || stock.get("tea").await.map_err(text)).await?;
+            check(found.is_some_and(|found| found.value == "saved"), "the saved value is not back")?;
+        }
+        run.world.stop();
+        Ok(())
     })
 }
 

@@ -138,6 +138,7 @@ simulations! {
     damaged_dump, first 1, all 2: |seed, _| sim::run_damaged_dump(seed).map(scripted), [];
     cut_off_old_backup, first 1, all 3: |seed, bug| sim::run_cut_off_old_backup(seed, bug).map(scripted), [];
     cut_off_save, first 1, all 6: |seed, bug| sim::run_cut_off_save(seed, bug).map(scripted), [];
+    restore_beside_cut_off, first 3, all 6: |seed, bug| sim::run_restore_beside_cut_off(seed, bug).map(scripted), [];
     backup_after_switch, first 1, all 6: |seed, bug| sim::run_backup_after_switch(seed, bug).map(scripted), [];
     earlier_cluster, first 1, all 8: |seed, bug| sim::run_earlier_cluster(seed, bug).map(scripted), [];
     split_replacement, first 1, all 3: |seed, bug| sim::run_split_replacement(seed, bug).map(scripted), [];
