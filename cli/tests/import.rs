@@ -271,6 +271,7 @@ fn a_first_row_that_may_be_a_heading_is_asked_about() {
     refuses("a.csv", rows, &[], &["line 1", "--no-heading", "--heading"]);
     reads("a.csv", rows, &["--heading"], &[("rome", "3"), ("paris", "2"), ("oslo", "1")]);
     reads("a.csv", "key,value\na,1\n", &["--no-heading"], &[("key", "value"), ("a", "1")]);
+    reads("a.csv.incomplete", "key,value\n\" \",\" \"\n , \n", &[], &[(" ", " ")]);
     refuses("a.csv", "id,name\n7,ann\n", &[], &["--no-heading"]);
     refuses("a.csv", "Stock list,\n,\nkey,value\na,1\n", &[], &["line 3", "heading"]);
     assert!(try_import("a.csv", "key,value\na,1\n", &[]).err.contains("the first row names the columns"));
@@ -285,6 +286,8 @@ fn only_a_row_like_the_others_is_certainly_a_record() {
             "ID,Name\nada,Ada\n",
             "country,2024\nnorway,5\n",
             "Stock,\n,\na,1\n",
+            "0,1\n1001,tea\n",
+            "Column1,Column2\nColumn7,a\n",
         ] {
             refuses(name, file(rows), &[], &["line 1", "--heading", "--no-heading"]);
         }
@@ -344,7 +347,14 @@ fn a_ttl_is_kept_wherever_the_file_has_it() {
 
 #[test]
 fn no_field_or_column_is_dropped_silently() {
-    for field in [r#""flags":["beta"]"#, r#""flags":1"#, r#""expires":"tomorrow""#, r#""type":"switch""#] {
+    for field in [
+        r#""flags":["beta"]"#,
+        r#""flags":1"#,
+        r#""expires":"tomorrow""#,
+        r#""type":"switch""#,
+        r#""version":"2.1""#,
+        r#""revision":7"#,
+    ] {
         let name = field.split(':').next().unwrap();
         refuses("a.jsonl", format!(r#"{{"key":"dark","value":"true",{field}}}"#), &[], &["line 1", name]);
     }
@@ -397,6 +407,7 @@ fn properties_are_read_as_java_reads_them() {
     let text = format!("! shop\nname = K\\u00e4se\nopening\\ hours: 9\\:00 \\\n   to 18\nlong={long}\n");
     let settings = [("name", "Käse"), ("opening hours", "9:00 to 18"), ("long", &long)];
     reads("app.properties", &text, &[], &settings);
+    reads("app.properties", "a=\\ud83d\\ude00 \\\\ud83d\n", &[], &[("a", "😀 \\ud83d")]);
     reads("app.conf", &text, &["--format", "properties"], &settings);
     refuses("app.properties", &text, &["--delimiter", "="], &["leave out --delimiter"]);
     refuses("app.properties", "a=1\nb=\\u12\n", &[], &["line 2"]);

@@ -30,7 +30,12 @@ pub(super) async fn run(client: &Client, args: &Cas, printer: Printer) -> Result
             _ => return Err(Failure::failed("the cluster has given an unexpected answer to the write")),
         }
     } else {
-        namespace.cas_keeping_ttl(key.clone(), expect, change).await?
+        match namespace.cas_keeping_ttl(key.clone(), expect, change).await.map_err(Failure::from) {
+            Err(failure) if args.deferring.defer && failure.code == "no_quorum" => {
+                return Err(failure.context("a write that keeps a TTL cannot be deferred"));
+            }
+            written => written?,
+        }
     };
     printer.answer(&Row::new(key, None, Some(stamp)), || stamp.to_string())
 }

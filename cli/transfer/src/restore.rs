@@ -17,7 +17,7 @@ use super::{
     continuity::{
         Access, START_TIME, accept_deferred, can_fix_replicas, continue_revisions, once_supported, protect, reaches,
     },
-    import::{Trust, import_file},
+    import::{Trust, import_file, may_replace},
 };
 use crate::args::{Import, ImportFormat, Restore};
 
@@ -121,7 +121,7 @@ impl Restorer<'_> {
         let is_created = self.create(kept).await?;
         let is_empty = is_created || first_key(client, name).await?.is_none();
         let was_interrupted = self.has_safeguards && !is_created && admin.safeguards(name.as_str()).await?.restoring;
-        if !self.args.yes && !is_empty && !was_interrupted {
+        if !self.args.yes && !is_empty && !was_interrupted && may_replace(client, &self.import(kept)).await? {
             let records = counted(kept.records, "record");
             let what = format!(
                 "{name} already contains data. Restoring writes {records} into it and replaces the values of equal \
@@ -247,9 +247,13 @@ impl Restorer<'_> {
         }
     }
 
-    async fn records(&self, kept: &BackedUpNamespace) -> Result<(), Failure> {
+    fn import(&self, kept: &BackedUpNamespace) -> Import {
         let file = file_of(&self.args.dir, &kept.name);
-        let import = Import::own(kept.name.clone(), file, ImportFormat::Jsonl, self.args.concurrency);
+        Import::own(kept.name.clone(), file, ImportFormat::Jsonl, self.args.concurrency)
+    }
+
+    async fn records(&self, kept: &BackedUpNamespace) -> Result<(), Failure> {
+        let import = self.import(kept);
         let done = import_file(self.client, &import, Trust::Own).await?;
         if done.records == kept.records {
             return Ok(());

@@ -38,6 +38,34 @@ fn a_script_destroys_nothing_without_yes() -> Result<()> {
 }
 
 #[test]
+fn an_import_asks_before_it_changes_a_ttl_and_a_restore_only_before_a_change() -> Result<()> {
+    let cluster = Cluster::start(Layout::local(1))?;
+    let [file, backup] = ["records.jsonl", "backup"].map(|name| cluster.path(name).display().to_string());
+    for command in ["ns create shop", "put shop lasting 1", "put shop login 1 --ttl 1d", "set add shop tags red"] {
+        succeed(&cluster, command)?;
+    }
+
+    for (records, exit, part) in [
+        (r#"{"key":"lasting","value":"1","ttl":60}"#, 2, "(lasting)"),
+        (r#"{"key":"login","value":"1","ttl":60}"#, 2, "(login)"),
+        (r#"{"key":"login","value":"1"}"#, 2, "(login)"),
+        (r#"{"key":"tags","member":"green","ttl":60}"#, 2, "(tags)"),
+        (r#"{"key":"new","value":"1"} {"key":"tags","value":"1"}"#, 1, "another type for 1 key (tags)"),
+    ] {
+        std::fs::write(&file, records)?;
+        refuse(&cluster, &format!("import shop {file}"), exit, part)?;
+    }
+    refuse(&cluster, "get shop new", 4, "")?;
+    std::fs::write(&file, r#"{"key":"login","value":"1","ttl":"2d"} {"key":"new","member":"a","ttl":"1d"}"#)?;
+    succeed(&cluster, &format!("import shop {file}"))?;
+
+    succeed(&cluster, &format!("backup {backup}"))?;
+    succeed(&cluster, &format!("restore {backup}"))?;
+    succeed(&cluster, "put shop lasting 2")?;
+    refuse(&cluster, &format!("restore {backup}"), 2, "--yes")
+}
+
+#[test]
 fn a_silent_node_is_a_reason_to_ask() -> Result<()> {
     let mut cluster = Cluster::start(Layout::local(3))?;
     for command in

@@ -1,32 +1,35 @@
 //! The records of an export as text.
 
 use std::{
+    collections::BTreeMap,
     fs::File,
     io::{BufRead, BufReader, Read},
     path::Path,
 };
 
+use csv_core::QuoteStyle;
 use duet_cli_common::failure::Failure;
 use duet_client::Element;
 use duet_report::text::{escape, shorten};
 use flate2::read::GzDecoder;
+use serde::de::IgnoredAny;
 
 use crate::{
     args::ExportFormat,
-    import::RECORD_MAX,
+    import::{RECORD_MAX, names_columns},
     records::{Name, Record},
 };
 
 /// Formats that a name can promise and an export cannot write.
-const UNKNOWN: [&str; 12] =
-    ["xlsx", "xls", "ods", "yaml", "yml", "toml", "xml", "parquet", "zip", "bz2", "xz", "zst"];
+const UNKNOWN: [&str; 14] =
+    ["env", "properties", "xlsx", "xls", "ods", "yaml", "yml", "toml", "xml", "parquet", "zip", "bz2", "xz", "zst"];
 
 impl ExportFormat {
     /// The format that a name promises. Without a known ending it is JSON lines.
     pub(super) fn of(path: &Path) -> Result<ExportFormat, Failure> {
         let stem = if is_gzip(path) { path.with_extension("") } else { path.to_owned() };
-        let ending = stem.extension().map(|ending| ending.to_string_lossy().to_ascii_lowercase()).unwrap_or_default();
-        match &*ending {
+        let name = stem.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+        match name.rsplit_once('.').map_or("", |(_, ending)| ending) {
             "tsv" | "tab" | "txt" => Ok(ExportFormat::Tsv),
             "csv" => Ok(ExportFormat::Csv),
             ending if UNKNOWN.contains(&ending) => Err(Failure::usage(format!(
@@ -41,6 +44,10 @@ impl ExportFormat {
 pub(crate) const GUARDED_HEADING: &str = "'key,'value";
 /// The heading of a TSV file with expiry times. Other TSV files have none.
 pub(crate) const TSV_HEADING: &str = "key\tvalue\texpires_ms\n";
+
+/// The fields that a record in JSON can have.
+const JSON_FIELDS: [&str; 9] =
+    ["key", "value", "type", "counter", "member", "field", "field_value", "expires_ms", "may_expire_early"];
 
 /// A format, with the additions that the records of a table need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,23 +100,27 @@ impl Layout {
     pub(super) fn line(self, record: Record) -> Vec<u8> {
         let expiry = self.has_expiries.then(|| record.expires_ms.map(|ms| ms.to_string()).unwrap_or_default());
         let cells = [record.name.key(), &record.value];
+        // An import would take these rows for an empty one, and for a heading.
+        let is_blank = cells[0].trim_ascii().is_empty();
+        let is_misread = is_blank || names_columns(cells[0], cells[1]) || names_columns(cells[1], cells[0]);
         match self.format {
             ExportFormat::Jsonl => record.json_line().into_bytes(),
             ExportFormat::Tsv => {
-                let cells = cells.into_iter().map(|cell| self.tsv_cell(cell)).chain(expiry);
+                let cells =
+                    [self.tsv_cell(cells[0], is_misread), self.tsv_cell(cells[1], false)].into_iter().chain(expiry);
                 (Vec::from_iter(cells).join("\t") + "\n").into_bytes()
             }
             ExportFormat::Csv => {
                 let cells = cells.into_iter().map(|cell| self.csv_cell(cell)).chain(expiry.map(String::into_bytes));
-                csv_row(&Vec::from_iter(cells))
+                csv_row(&Vec::from_iter(cells), if is_blank { QuoteStyle::Always } else { QuoteStyle::Necessary })
             }
         }
     }
 
-    /// Escapes a cell, and also its first character if a spreadsheet would act on that.
-    fn tsv_cell(self, cell: &[u8]) -> String {
+    /// Escapes a cell, and also its first character if a spreadsheet would act on that, or if the row `is_misread` otherwise.
+    fn tsv_cell(self, cell: &[u8], is_misread: bool) -> String {
         match cell.split_first() {
-            Some((first, rest)) if is_formula(cell) || (self.has_expiries && *first == b'"') => {
+            Some((first, rest)) if is_misread || is_formula(cell) || (self.has_expiries && *first == b'"') => {
                 format!("\\x{first:02x}{}", escape(rest))
             }
             _ => escape(cell),
@@ -127,8 +138,9 @@ fn needs_json(Element { key, kind, .. }: &Element) -> Failure {
     Failure::failed(format!("key {key} has a {kind}, which TSV and CSV files cannot hold; export to a .jsonl file"))
 }
 
-fn csv_row(cells: &[Vec<u8>]) -> Vec<u8> {
-    let mut writer = csv_core::WriterBuilder::new().terminator(csv_core::Terminator::Any(b'\n')).build();
+fn csv_row(cells: &[Vec<u8>], quotes: QuoteStyle) -> Vec<u8> {
+    let mut writer =
+        csv_core::WriterBuilder::new().quote_style(quotes).terminator(csv_core::Terminator::Any(b'\n')).build();
     // Each cell is quoted at most, and each quote in it doubled.
     let mut row = vec![0; cells.iter().map(|cell| 2 * cell.len() + 4).sum()];
     let mut len = 0;
@@ -163,8 +175,11 @@ pub(super) fn is_foreign(path: &Path) -> bool {
         return true;
     }
 
-    let is_json = line.starts_with("{\"key\":");
-    let is_csv = line.starts_with("key,value") || line.starts_with(GUARDED_HEADING);
+    let is_json = line.starts_with("{\"key\":")
+        && serde_json::from_str::<BTreeMap<String, IgnoredAny>>(&line)
+            .is_ok_and(|record| record.keys().all(|name| JSON_FIELDS.contains(&name.as_str())));
+    let names = line.strip_suffix(",expires_ms\n").or(line.strip_suffix('\n'));
+    let is_csv = matches!(names, Some("key,value" | GUARDED_HEADING));
     let is_tsv = line == TSV_HEADING || line.chars().filter(|c| c.is_control()).eq(['\t', '\n']);
     !(line.is_empty() || is_json || is_csv || is_tsv)
 }
@@ -194,7 +209,33 @@ mod tests {
         ] {
             assert_eq!(ExportFormat::of(Path::new(name)).unwrap(), format, "{name}");
         }
-        assert!(ExportFormat::of(Path::new("a.xlsx")).unwrap_err().message.contains(".csv"));
+        for name in ["a.xlsx", ".env", "a.properties"] {
+            assert!(ExportFormat::of(Path::new(name)).unwrap_err().message.contains(".csv"));
+        }
+    }
+
+    #[test]
+    fn a_file_with_a_further_column_or_field_is_no_export() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (text, is_export) in [
+            ("key,value,expires_ms\n", true),
+            ("key,value,note\n", false),
+            ("{\"key\":\"a\",\"value\":\"1\"}\n", true),
+            ("{\"key\":\"a\",\"value\":\"1\",\"note\":\"mine\"}\n", false),
+        ] {
+            std::fs::write(&file, text).unwrap();
+            assert_eq!(is_foreign(file.path()), !is_export, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_record_never_looks_like_a_heading_or_an_empty_row() {
+        let line = |format, key: &'static str, value: &'static str| {
+            String::from_utf8(Layout::plain(format).line(Record::plain(key.into(), value.into()))).unwrap()
+        };
+        assert_eq!(line(ExportFormat::Tsv, "key", "value"), "\\x6bey\tvalue\n");
+        assert_eq!(line(ExportFormat::Tsv, " ", ""), "\\x20\t\n");
+        assert_eq!(line(ExportFormat::Csv, " ", " "), "\" \",\" \"\n");
     }
 
     #[test]

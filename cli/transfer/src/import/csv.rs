@@ -188,7 +188,7 @@ impl Survey {
     }
 
     fn add(&mut self, row: Row) {
-        let names = names_columns(&row);
+        let names = names_columns(&row.key, &row.value);
         self.rows += 1;
         self.filled += u64::from(!row.value.is_empty());
         self.spaced += u64::from(row.value.starts_with(b" "));
@@ -218,7 +218,11 @@ impl Survey {
             let why = "this row is the heading, and the rows above it are no records; delete them";
             return Err(Fault::at(line, why));
         }
-        if self.has_sibling { Ok(false) } else { Err(Fault::heading(first.line, &first.key, &first.value)) }
+        if self.has_sibling && !numbers_columns(first) {
+            Ok(false)
+        } else {
+            Err(Fault::heading(first.line, &first.key, &first.value))
+        }
     }
 }
 
@@ -253,9 +257,16 @@ fn layout(mut input: Input, separator: u8, hints: Hints) -> Result<Layout, Fault
 }
 
 /// Whether a row consists of the words "key" and "value".
-fn names_columns(row: &Row) -> bool {
+pub(crate) fn names_columns(key: &[u8], value: &[u8]) -> bool {
     let is = |cell: &[u8], name: &str| cell.trim_ascii().eq_ignore_ascii_case(name.as_bytes());
-    is(&row.key, "key") && is(&row.value, "value")
+    is(key, "key") && is(value, "value")
+}
+
+/// Returns whether a row may count its columns, as `0,1` and `Column1,Column2` do.
+fn numbers_columns(row: &Row) -> bool {
+    let split =
+        |cell: &[u8]| Some((cell.last().copied().filter(u8::is_ascii_digit)?, cell[..cell.len() - 1].to_vec()));
+    split(&row.key).zip(split(&row.value)).is_some_and(|(one, next)| one.0 <= b'1' && (one.0 + 1, one.1) == next)
 }
 
 /// Returns whether two keys are in one folder, or differ only in their numbers, as `order-9` and `order-10` do. The name of

@@ -88,7 +88,7 @@ impl Name {
     fn of(path: &Path) -> Name {
         let name = path.file_name().map(|name| name.to_string_lossy().to_ascii_lowercase()).unwrap_or_default();
         let mut parts: Vec<&str> = name.split('.').collect();
-        while parts.len() > 1 && matches!(parts.last(), Some(&("gz" | "bz2" | "xz" | "zst"))) {
+        while parts.len() > 1 && matches!(parts.last(), Some(&("gz" | "bz2" | "xz" | "zst" | "incomplete"))) {
             parts.pop();
         }
         match parts[..] {

@@ -22,7 +22,7 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use duet_proto::Element;
+use duet_proto::{Element, Stamp};
 use duet_report::text::{Cell, Named, shorten};
 use serde::{
     Deserialize, Deserializer,
@@ -59,17 +59,9 @@ impl Dialect {
     /// field, or the field describes the earlier write and not the data.
     fn knows(self, field: &str) -> bool {
         let known: &[&str] = match self {
-            Dialect::Records | Dialect::Scan | Dialect::Fields => &[
-                "type",
-                "counter",
-                "member",
-                "field",
-                "field_value",
-                "may_expire_early",
-                "version",
-                "revision",
-                "written_ms",
-            ],
+            Dialect::Records | Dialect::Scan | Dialect::Fields => {
+                &["type", "counter", "member", "field", "field_value", "may_expire_early"]
+            }
             Dialect::Consul => &["flags", "Flags", "CreateIndex", "ModifyIndex", "LockIndex"],
             Dialect::Etcd => &["create_revision", "mod_revision", "version", "lease"],
             Dialect::RedisDump => &["db", "type", "size"],
@@ -77,6 +69,9 @@ impl Dialect {
         known.contains(&field) || ExpiryField::named(field.as_bytes()).is_some()
     }
 }
+
+/// The fields with which `duet` describes the last write of a key. Without a version of Duet, they are the user's data.
+const WRITE_FIELDS: [&str; 3] = ["version", "revision", "written_ms"];
 
 /// The fields beside the list of records, in an answer of `etcdctl` or `duet scan`.
 const CONTAINER_FIELDS: [&str; 4] = ["header", "count", "more", "age_ms"];
@@ -228,7 +223,8 @@ impl<'a> Walk<'a> {
             },
         };
         self.findings.dialect = Some(dialect);
-        if let Some(name) = fields.names.iter().find(|name| !dialect.knows(name)) {
+        let is_known = |name: &str| dialect.knows(name) || fields.has_stamp && WRITE_FIELDS.contains(&name);
+        if let Some(name) = fields.names.iter().find(|name| !is_known(name)) {
             return Err(unknown_field(name, line, list).into());
         }
 
@@ -542,6 +538,8 @@ struct Fields {
     /// The fields that give an expiry.
     expiries: Vec<(ExpiryField, Cell)>,
     may_expire_early: bool,
+    /// Its field `version` is a version of Duet.
+    has_stamp: bool,
     db: Option<u64>,
     kind: Option<String>,
     typed: TypedFields,
@@ -591,6 +589,9 @@ impl Fields {
                 ("header", Cell::Object(_) | Cell::Other("an object")) => self.has_etcd_header = true,
                 ("lease", Cell::Number(lease)) => self.lease = Some(lease),
                 ("may_expire_early", Cell::Bool(is_marked)) => self.may_expire_early = is_marked,
+                ("version", Cell::Text(text)) => {
+                    self.has_stamp = str::from_utf8(&text).is_ok_and(|text| text.parse::<Stamp>().is_ok());
+                }
                 ("db", Cell::Number(db)) => self.db = Some(db as u64),
                 ("type", Cell::Text(kind)) => self.kind = String::from_utf8(kind.into()).ok(),
                 ("mod_revision" | "create_revision", Cell::Number(at)) => {

@@ -54,18 +54,22 @@ use tokio::{
     task::spawn_blocking,
 };
 
-pub(crate) use self::input::{RECORD_MAX, TextPosition};
 use self::{
     csv::Hints,
+    effect::Comparer,
     etcd::Snapshot,
     expiry::Expiry,
     fault::{Fault, Halt},
     form::{Form, Told},
     input::{Input, Source},
     json::Findings,
-    question::{Repeats, ask_before_replacing},
+    question::{Comparison, Repeats, ask_before_replacing},
     state::{ImportId, Progress},
     writer::{Elements, Target, Writer},
+};
+pub(crate) use self::{
+    csv::names_columns,
+    input::{RECORD_MAX, TextPosition},
 };
 use super::{
     continuity,
@@ -231,12 +235,20 @@ pub async fn import_file(client: &Client, args: &Import, trust: Trust) -> Result
     if revision.is_some_and(|revision| revision <= plan.findings.revision) {
         exceed_revision(client, &args.namespace, plan.findings.revision, snapshot.is_some()).await?;
     }
-    let done = writer.run(read_ahead(plan, &progress)).await?;
+    let done = writer.run(read_ahead(plan, Some(&progress))).await?;
     // Leases without keys continue, too.
     for (id, ttl_ms) in snapshot.iter().filter(|_| target.has_leases).flat_map(|snapshot| snapshot.leases.clone()) {
         target.namespace.routing().run(Op::Lease { id, change: LeaseChange::Grant { ttl_ms } }).await?;
     }
     Ok(Imported { leased, ..done })
+}
+
+/// Returns whether the import of a file that `duet` has written may replace a value.
+pub(crate) async fn may_replace(client: &Client, args: &Import) -> Result<bool, Failure> {
+    let job = Job { trust: Trust::Own, ..Job::of(args) };
+    let plan = blocking(move || job.prepare(true)).await?;
+    let comparer = Comparer::new(&open(client, &args.namespace, false)?, false).await;
+    Ok(!Comparison::of(&comparer, plan, None, args).await?.losses(args).is_empty())
 }
 
 /// Lets the revisions of a namespace continue above those of an etcd. Earlier releases have imported JSON without that, so
@@ -547,21 +559,21 @@ impl Plan {
 type Ahead = (Found, Option<OwnedSemaphorePermit>);
 
 /// Reads and parses on a thread of its own, a little ahead of the writer.
-fn read_ahead(plan: Plan, progress: &Progress) -> mpsc::Receiver<Result<Ahead, Failure>> {
+fn read_ahead(plan: Plan, progress: Option<&Progress>) -> mpsc::Receiver<Result<Ahead, Failure>> {
     let (to, records) = mpsc::channel(1024);
     if is_simulated() {
         let full = || Halt::Fault(Fault::at(0, "a simulation imports only small files"));
         let mut send = |found| to.try_send(Ok((found, None))).ok().ok_or_else(full);
-        if let Err(failure) = plan.read(Some(progress), &mut send) {
+        if let Err(failure) = plan.read(progress, &mut send) {
             drop(to.try_send(Err(failure)));
         }
         return records;
     }
     let room = Arc::new(Semaphore::new(AHEAD));
     let runtime = Handle::current();
-    let progress = progress.clone();
+    let progress = progress.cloned();
     spawn_blocking(move || {
-        let result = plan.read(Some(&progress), &mut |found| {
+        let result = plan.read(progress.as_ref(), &mut |found| {
             let bytes = (found.record.name.key().len() + found.record.value.len()).min(AHEAD);
             let room = runtime.block_on(room.clone().acquire_many_owned(bytes as u32));
             to.blocking_send(Ok((found, room.ok()))).map_err(|_| Halt::Enough)

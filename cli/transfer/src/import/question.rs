@@ -25,37 +25,73 @@ pub(super) async fn ask_before_replacing(
     let mut all_new = effect::is_empty(namespace).await;
 
     // A stream cannot be read twice. The writer stops at its first replacement instead.
-    if !all_new && !args.yes && plan.input.is_none() {
-        let comparer = &Comparer::new(namespace, false);
-        let mut records = read_ahead(plan.again(), progress);
+    let comparer = Comparer::new(namespace, all_new).await;
+    if !all_new && (!args.yes || comparer.has_typed) && plan.input.is_none() {
+        let found = Comparison::of(&comparer, plan.again(), Some(progress), args).await?;
+        if let Some(keys) = found.clashing.describe("key") {
+            let name = &args.namespace;
+            let why = format!("{name} has another type for {keys}; delete such keys first; nothing was stored");
+            return Err(Failure { code: "wrong_type", ..Failure::failed(why) });
+        }
+        all_new = !found.has_known_names;
+        losses.extend(found.losses(args));
+    }
+
+    accept(&losses, args.yes, "Import the file?")?;
+    Ok((Comparer::new(namespace, all_new).await, args.yes || !losses.is_empty()))
+}
+
+/// The effects that the records of a file would have.
+#[derive(Default)]
+pub(super) struct Comparison {
+    replaced: Examples,
+    clashing: Examples,
+    unknown: Examples,
+    /// Whether some record does more than to add a value.
+    has_known_names: bool,
+}
+
+impl Comparison {
+    /// Reads the file, and compares each record after `progress`.
+    pub(super) async fn of(
+        comparer: &Comparer,
+        plan: Plan,
+        progress: Option<&Progress>,
+        args: &Import,
+    ) -> Result<Comparison, Failure> {
+        let mut records = read_ahead(plan, progress);
         let compare = async |ahead: Result<Ahead, Failure>| {
-            let (Found { record, .. }, _room) = ahead?;
-            let effect = within_quota(|| comparer.effect(&record)).await?;
+            let (Found { record, ttl, .. }, _room) = ahead?;
+            let effect = within_quota(|| comparer.effect(&record, ttl)).await?;
             Ok::<_, Failure>((Named(record.name.key().clone()), effect))
         };
         let effects = stream::poll_fn(|cx| records.poll_recv(cx)).map(compare);
         let mut effects = std::pin::pin!(effects.buffered(args.concurrency as usize));
 
-        let mut replaced = Examples::default();
-        let mut unknown = Examples::default();
-        all_new = true;
+        let mut found = Comparison::default();
         while let Some((key, effect)) = effects.try_next().await? {
-            all_new &= effect == Effect::Adds;
+            found.has_known_names |= effect != Effect::Adds;
             match effect {
-                Effect::Replaces => replaced.note(key),
-                Effect::Unknown => unknown.note(key),
+                Effect::Replaces => found.replaced.note(key),
+                Effect::Clashes => found.clashing.note(key),
+                Effect::Unknown => found.unknown.note(key),
                 Effect::Adds | Effect::Repeats => {}
             }
         }
-        let name = &args.namespace;
-        losses.extend(replaced.describe("value").map(|values| format!("the import replaces {values} in {name}")));
-        losses.extend(
-            unknown.describe("key").map(|keys| format!("the import may replace {keys} that you cannot read")),
-        );
+        Ok(found)
     }
 
-    accept(&losses, args.yes, "Import the file?")?;
-    Ok((Comparer::new(namespace, all_new), args.yes || !losses.is_empty()))
+    /// Returns the sentences for the question.
+    pub(super) fn losses(&self, args: &Import) -> Vec<String> {
+        let name = &args.namespace;
+        let replaced = self
+            .replaced
+            .describe("value")
+            .map(|values| format!("the import replaces {values} in {name}, or changes their TTLs"));
+        let unknown =
+            self.unknown.describe("key").map(|keys| format!("the import may replace {keys} that you cannot read"));
+        replaced.into_iter().chain(unknown).collect()
+    }
 }
 
 /// A number of records, and the first of them.

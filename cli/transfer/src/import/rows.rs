@@ -160,7 +160,8 @@ impl Cells {
         self.check()?;
         let used = self.used();
         let present = self.ends.len();
-        if used == 0 {
+        // Quotes show that a key of spaces is meant.
+        if used == 0 && (!self.raw.starts_with(b"\"") || self.cell(0).is_empty()) {
             return Ok(None);
         }
         let (key, value) = layout.columns;

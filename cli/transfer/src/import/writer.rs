@@ -100,12 +100,12 @@ impl Target {
     /// Compares a record and writes it. Returns its effect, or `None` if it has expired.
     async fn import(&self, record: Record, ttl: Option<Duration>) -> Result<Option<Effect>, Failure> {
         let effect = match &self.comparer {
-            Some(comparer) => within_quota(|| comparer.effect(&record)).await?,
+            Some(comparer) => within_quota(|| comparer.effect(&record, ttl)).await?,
             None => Effect::Unknown,
         };
         match effect {
             Effect::Replaces if !self.may_replace => {
-                Err(Failure::failed("it has another value; add --yes to replace values"))
+                Err(Failure::failed("it has another value or TTL; add --yes to replace values"))
             }
             Effect::Unknown if !self.may_replace => {
                 Err(Failure::failed("it may have a value that you cannot read; add --yes to replace values"))
@@ -267,7 +267,7 @@ impl<'a> Writer<'a> {
         self.done.records += u64::from(effect.is_some() || self.target.is_restore);
         match effect {
             Some(Effect::Adds) => self.done.added += 1,
-            Some(Effect::Replaces) => self.done.replaced += 1,
+            Some(Effect::Replaces | Effect::Clashes) => self.done.replaced += 1,
             Some(Effect::Repeats) => self.done.unchanged += 1,
             Some(Effect::Unknown) => {}
             None => self.done.expired += 1,

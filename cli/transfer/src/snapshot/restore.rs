@@ -334,7 +334,8 @@ impl Restorer<'_> {
                 info.members.contains(&node) && known.as_ref().is_none_or(|known| known.contains(&info.id))
             };
             let names = Vec::from_iter(eventual.iter().filter(|info| may_serve(info)).map(|info| &info.name));
-            let effect = format!("it serves the earlier data of {}, and its writes there {fate}", some_of(&names));
+            let effect =
+                format!("it serves the earlier data of {}, and its further writes there {fate}", some_of(&names));
             match known {
                 _ if names.is_empty() => {}
                 Some(_) => outdated.push(format!("node {node} is cut off: {effect}")),
