@@ -96,6 +96,11 @@ impl Protocol for Http {
             () = revoked => {}
         }
     }
+
+    /// Without an answer, the client could not know that its write has not run.
+    async fn refuse_revoked(&self, stream: impl Stream) {
+        duet_http::serve(stream, |_| std::future::ready(Service::revoked()), std::future::pending()).await;
+    }
 }
 
 struct Connection {

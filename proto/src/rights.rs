@@ -356,7 +356,13 @@ impl Denial {
         // A client may choose its own name, and an administrator will paste this command into a shell.
         let is_plain = !user.starts_with('-') && user.chars().all(|c| c.is_alphanumeric() || "._-@".contains(c));
         let user = if is_plain { user } else { "USER" };
-        format!("an administrator can allow it with: duet grant {} --to {user} {flag}", self.namespace)
+        // The packages ask about a namespace before their first write.
+        let more = if matches!(self.missing, Missing::Keys(..) | Missing::Lease(..)) {
+            ""
+        } else {
+            " (for writes, add --write)"
+        };
+        format!("an administrator can allow it{more} with: duet grant {} --to {user} {flag}", self.namespace)
     }
 }
 

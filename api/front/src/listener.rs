@@ -114,6 +114,11 @@ pub trait Protocol: Send + Sync + 'static {
         revoked: impl Future<Output = ()> + Send,
         stop: watch::Receiver<bool>,
     ) -> impl Future<Output = ()> + Send;
+
+    /// Tells a client that its certificate was revoked. By default, the connection just ends.
+    fn refuse_revoked(&self, _stream: impl Stream) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
 }
 
 /// The bound listeners of a service.
@@ -328,7 +333,9 @@ impl<S: Protocol> Shared<S> {
         caller.has_tls = true;
         let key = chain.first().and_then(WebTls::public_key).map(Fingerprint::of);
         if self.refused.refuses(&chain) {
-            return tracing::debug!(%address, "refused a client of {section} whose key or certificate was revoked");
+            tracing::debug!(%address, "refused a client of {section} whose key or certificate was revoked");
+            timeout(HANDSHAKE, self.protocol.refuse_revoked(stream)).await.ok();
+            return;
         }
         caller.key = key.map(|key| key.0);
 

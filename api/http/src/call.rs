@@ -142,7 +142,7 @@ impl Call {
         if defer != Defer::Never {
             Intent::of(&op)?;
         }
-        let local = (op.is_write() && op.is_conditional() && self.compares_locally()?).then(|| op.clone());
+        let local = (op.is_write() && self.compares_locally()? && op.is_conditional()).then(|| op.clone());
         let outcome = match defer {
             Defer::Never if !op.is_write() || !has_key || op.is_idempotent() => {
                 self.namespace()?.routing().run(op).await.map(|answer| answer.outcome).map_err(Problem::from)

@@ -67,6 +67,13 @@ impl Service {
         Service { users: Arc::new(Users::new(authenticator)), last_conflicts: Arc::default(), has_tls }
     }
 
+    /// Returns the only answer for a client whose certificate was revoked.
+    #[must_use]
+    pub fn revoked() -> Response {
+        let why = "the certificate of this client was revoked; ask an administrator for a new invitation";
+        ([(header::CONNECTION, "close")], Problem::new(StatusCode::FORBIDDEN, "refused", why)).into_response()
+    }
+
     /// Answers a request.
     pub async fn answer(&self, mut request: Request) -> Response {
         request.extensions_mut().insert(self.users.clone());

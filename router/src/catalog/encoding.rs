@@ -103,6 +103,7 @@ impl CatalogRecord for Reservation {
 
 impl CatalogRecord for () {}
 impl CatalogRecord for u64 {}
+impl CatalogRecord for String {}
 impl CatalogRecord for BuildRecord {}
 impl CatalogRecord for ClusterLevel {}
 impl CatalogRecord for Counters {}

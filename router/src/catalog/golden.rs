@@ -27,6 +27,7 @@ impl Runner for Codec {
             Key::Predecessor(_) => show::<Predecessor>,
             Key::HeldLocks(_) => show::<super::HeldLocks>,
             Key::Invitation(_) => show::<duet_proto::enrolment::Invitation>,
+            Key::Inviter(_) => show::<String>,
             Key::Enrolled(_) => show::<duet_proto::enrolment::EnrolledKey>,
             Key::Next => show::<Counters>,
             Key::Node(_) => show::<NodeRecord>,

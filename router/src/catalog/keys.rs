@@ -54,6 +54,8 @@ pub(crate) enum Key {
     HeldLocks(NamespaceName),
     /// `v/…`.
     Invitation(Fingerprint),
+    /// `w/…`.
+    Inviter(Fingerprint),
     /// `e/…`.
     Enrolled(Fingerprint),
 }
@@ -83,6 +85,7 @@ impl Key {
             Key::Predecessor(name) => format!("f/{name}").into(),
             Key::HeldLocks(name) => format!("l/{name}").into(),
             Key::Invitation(secret) => format!("v/{secret}").into(),
+            Key::Inviter(secret) => format!("w/{secret}").into(),
             Key::Enrolled(key) => format!("e/{key}").into(),
             Key::Secret => Bytes::from_static(b"k/secret"),
             Key::Level => Bytes::from_static(b"u/level"),
@@ -115,6 +118,7 @@ impl Key {
             ("f/", name) => Key::Predecessor(name.parse().ok()?),
             ("l/", name) => Key::HeldLocks(name.parse().ok()?),
             ("v/", secret) => Key::Invitation(secret.parse().ok()?),
+            ("w/", secret) => Key::Inviter(secret.parse().ok()?),
             ("e/", key) => Key::Enrolled(key.parse().ok()?),
             ("k/", "secret") => Key::Secret,
             ("u/", "level") => Key::Level,

@@ -74,6 +74,8 @@ pub struct View {
     pub held_locks: OrdMap<NamespaceName, Entry<HeldLocks>>,
     /// The invitations, by the fingerprints of their secrets, from feature level 5 on.
     pub invitations: OrdMap<Fingerprint, Entry<Invitation>>,
+    /// The names of the administrators who have created them, from feature level 6 on.
+    pub inviters: OrdMap<Fingerprint, Entry<String>>,
     /// The keys whose certificates the cluster renews or has renewed, from feature level 5 on.
     pub enrolled: OrdMap<Fingerprint, Entry<EnrolledKey>>,
     /// The time of the last complete snapshot, in milliseconds since 1970.
@@ -154,6 +156,7 @@ impl View {
             Key::Predecessor(name) => set_in(&mut self.predecessors, name, value),
             Key::HeldLocks(name) => set_in(&mut self.held_locks, name, value),
             Key::Invitation(secret) => set_in(&mut self.invitations, secret, value),
+            Key::Inviter(secret) => set_in(&mut self.inviters, secret, value),
             Key::Enrolled(key) => set_in(&mut self.enrolled, key, value),
             Key::Rights(id) => self.replace_rights(id, value),
             Key::BalanceHeld => {

@@ -38,6 +38,9 @@ pub(super) async fn change(
             Some(name) if id.is_some() && view.id(name) != id => Err(Error::NamespaceNotFound { name: name.clone() }),
             _ => plan::plan(&view, admin, router.clock.now_ms(), &monitor::away(router, &view)),
         };
+        if let Admin::Enrolment(request) = admin {
+            planned = planned.map(|plan| plan::enrolment::with_inviter(plan, &view, request, &requester.who));
+        }
         if let Admin::RemoveNode { node } = admin {
             planted_bug!(router, RemovedWithVote, planned = plan::nodes::remove(&view, *node));
         }

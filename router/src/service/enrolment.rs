@@ -120,10 +120,14 @@ impl KeyRegistry<'_> {
     pub(super) fn answer(self, request: &EnrolmentAdmin) -> Enrolments {
         let view = self.router.view();
         let clients = plans::clients(&view).take_while(|_| *request == EnrolmentAdmin::List);
+        let now_ms = self.router.clock.now_ms();
+        let invitations = view.invitations.iter();
         Enrolments {
-            now_ms: self.router.clock.now_ms(),
+            now_ms,
             signers: plans::signers(&view),
-            invitations: view.invitations.iter().map(|(secret, entry)| (*secret, (*entry.record).clone())).collect(),
+            invitations: invitations
+                .map(|(secret, entry)| (*secret, plans::standing(&view, secret, &entry.record, now_ms)))
+                .collect(),
             clients: clients.filter(|(_, enrolled)| !enrolled.revoked).collect(),
             ..Enrolments::default()
         }

@@ -6,10 +6,10 @@
 use std::{cmp::Reverse, collections::BTreeSet};
 
 use duet_proto::{
-    Error, Level, NamespaceName, NodeId, NodePhase,
+    Error, Level, NamespaceName, NodeId, NodePhase, Who,
     enrolment::{
         EnrolledKey, EnrolmentAdmin, Fingerprint, Invitation, InvitationState, Invitee, KeyOwner, Signer,
-        server_of_admin,
+        server_admin, server_of_admin,
     },
     limits,
 };
@@ -91,26 +91,69 @@ fn invite(view: &View, secret: Fingerprint, new: &Invitation, now_ms: u64) -> Re
         return Err(invalid(format!("{} invitations are open; revoke some", limits::INVITATIONS)));
     }
     let plan = Plan::new(Goal::Done).replace(Key::Invitation(secret), None, new);
+    let inviters = old.iter().filter(|(secret, _)| view.inviters.contains_key(*secret));
+    let plan = inviters.fold(plan, |plan, (secret, _)| plan.delete(Key::Inviter(**secret)));
     Ok(old.into_iter().fold(plan, |plan, (secret, _)| plan.delete(Key::Invitation(*secret))))
+}
+
+/// Adds to the plan of a new invitation who has asked for it. Otherwise it would outlive the access of that administrator.
+pub(crate) fn with_inviter(plan: Plan, view: &View, request: &EnrolmentAdmin, who: &Who) -> Plan {
+    let name = match who {
+        Who::Client { name, .. } => name.clone(),
+        Who::Node(id) => server_admin(*id),
+        Who::Guest(_) => return plan,
+    };
+    match request {
+        EnrolmentAdmin::Invite { invitation, .. }
+            if !view.invitations.contains_key(invitation) && view.cluster_level().level >= Level::SAFE_DEFAULTS =>
+        {
+            plan.put(Key::Inviter(*invitation), &name)
+        }
+        _ => plan,
+    }
+}
+
+fn inviter<'a>(view: &'a View, secret: &Fingerprint) -> Option<&'a str> {
+    view.inviters.get(secret).map(|entry| entry.record.as_str())
+}
+
+/// Returns an invitation as it counts now. An open one counts as revoked if it was created on a server that is removed.
+pub(crate) fn standing(view: &View, secret: &Fingerprint, stored: &Invitation, now_ms: u64) -> Invitation {
+    let is_orphan = is_removed(view, inviter(view, secret).and_then(server_of_admin));
+    let revoked = stored.revoked || is_orphan && stored.state(now_ms) == InvitationState::Open;
+    Invitation { revoked, ..stored.clone() }
+}
+
+fn is_removed(view: &View, server: Option<NodeId>) -> bool {
+    server.and_then(|id| view.nodes.get(&id)).is_some_and(|node| node.record.state == NodeState::Removed)
 }
 
 fn revoke_invitation(plan: Plan, (secret, entry): (&Fingerprint, &Entry<Invitation>)) -> Plan {
     plan.amend(Key::Invitation(*secret), Some(entry), |old| old.map(|old| Invitation { revoked: true, ..old }))
 }
 
-/// Plans to revoke one key of a client, or all its keys and invitations. Returns `None` if it has none.
+/// Plans to revoke one key of a client, or all its keys and invitations. Its own open invitations for others end in both cases.
+/// Returns `None` if it has none.
 pub(super) fn revoke_client(view: &View, client: &str, id: Option<&str>, now_ms: u64) -> Option<Plan> {
     let mut keys = Vec::from_iter(view.enrolled.iter().filter(|(key, entry)| {
         matches!(&entry.record.owner, KeyOwner::Client { name, .. } if name == client)
             && id.is_none_or(|id| key.has_id(id))
     }));
-    let mut invitations = Vec::from_iter(view.invitations.iter().filter(|(_, entry)| {
-        matches!(&entry.record.invitee, Invitee::Client { name, .. } if name == client) && id.is_none()
-    }));
+    let is_for_client =
+        |entry: &Entry<Invitation>| matches!(&entry.record.invitee, Invitee::Client { name, .. } if name == client);
+    let mut invitations =
+        Vec::from_iter(view.invitations.iter().filter(|(_, entry)| is_for_client(entry) && id.is_none()));
     if keys.is_empty() && invitations.is_empty() {
         return None;
     }
 
+    // A thief may have used any key of an administrator to invite somebody.
+    let is_for_another = |entry: &Entry<Invitation>| id.is_some() || !is_for_client(entry);
+    invitations.extend(
+        view.invitations
+            .iter()
+            .filter(|(secret, entry)| inviter(view, secret) == Some(client) && is_for_another(entry)),
+    );
     keys.retain(|(_, entry)| !entry.record.revoked);
     invitations.retain(|(_, entry)| entry.record.state(now_ms) == InvitationState::Open);
     // The next round also finds a key that was enrolled meanwhile.
@@ -157,7 +200,7 @@ pub(crate) fn enrol(
         .invitations
         .get(&newcomer.invitation)
         .ok_or_else(|| refuse("is unknown to this cluster, or expired long ago"))?;
-    let invitation = &*entry.record;
+    let invitation = &standing(view, &newcomer.invitation, &entry.record, now_ms);
 
     if let Some(known) = view.enrolled.get(&newcomer.key).map(|known| &known.record) {
         if known.invitation != Some(newcomer.invitation) || is_refused(view, known) {
@@ -291,8 +334,7 @@ pub(crate) fn is_refused(view: &View, key: &EnrolledKey) -> bool {
         KeyOwner::Node { id, .. } => Some(*id),
         KeyOwner::Client { name, .. } => server_of_admin(name).filter(|_| key.invitation.is_none()),
     };
-    key.revoked
-        || server.and_then(|id| view.nodes.get(&id)).is_some_and(|node| node.record.state == NodeState::Removed)
+    key.revoked || is_removed(view, server)
 }
 
 /// Returns the keys of all clients. The refused ones count as revoked, so they stay refused after a restore.

@@ -82,13 +82,10 @@ fn a_watch_ends_with_its_password() -> Result<()> {
 
 #[test]
 #[ignore = "make test-all: needs other programs"]
-fn the_common_name_of_a_certificate_is_the_user() -> Result<()> {
+fn a_required_certificate_of_the_cluster_gives_its_name_and_its_role() -> Result<()> {
     let served = Served::start(Layout::local(1), &format!("{TLS}\napi.clients = \"../ca.pem\""))?;
     let [cert, key] = ["ops.pem", "ops.key"].map(|name| served.cluster.path(name).display().to_string());
-    served.script(
-        &["--cert", &cert, "--key", &key],
-        r#"GET whoami -> 200 "user":"Duet test client ops","admin":false"#,
-    );
+    served.script(&["--cert", &cert, "--key", &key], r#"GET whoami -> 200 "user":"ops","admin":true"#);
     assert!(!served.send(1, "GET whoami", &[]).is("200"));
     Ok(())
 }

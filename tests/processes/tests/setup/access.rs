@@ -142,10 +142,24 @@ fn withdrawing_a_name_ends_its_keys_its_password_and_its_grants() -> Result<()> 
         server.run(withdrawal)?;
         ensure!(with_password()?.ends_with(" 401"), "{withdrawal}");
         until("the key is refused", || Ok(server.fails(&format!("{AS_TILL}; duet whoami"), "revoked").is_ok()))?;
+        let refusal = get_as_till(&server, "whoami")?;
+        ensure!(refusal.contains("was revoked") && refusal.ends_with(" 403"), "{refusal}");
         server.fails("duet join --token-file unused --dir again", "revoked")?;
         server.fails("duet user show till", "no user")?;
     }
     Ok(())
+}
+
+#[test]
+fn the_open_invitations_of_a_revoked_administrator_end() -> Result<()> {
+    let server = server("")?;
+    server.run("duet client invite till --role admin | duet join --dir till")?;
+    server.run(&format!("{AS_TILL}; duet client invite friend --role admin >friend"))?;
+    server.run("duet client invite colleague >colleague")?;
+
+    server.run("duet client revoke till")?;
+    server.fails("duet join --token-file friend --dir first", "revoked")?;
+    server.run("duet join --token-file colleague --dir second").map(drop)
 }
 
 #[test]
@@ -156,8 +170,11 @@ fn a_removed_server_no_longer_administers_the_cluster() -> Result<()> {
     b.set_up("duetd join $LOOPBACK <invitation")?;
     until("the context is enrolled", || Ok(a.run("duet client list")?.contains("admin@node-2")))?;
 
+    fs::write(a.path("friend"), b.run("duet client invite friend --role admin")?)?;
+
     b.fails("duet node remove 2 --yes", "another machine")?;
     a.run("duet node remove 2 --yes")?;
+    a.fails("duet join --token-file friend --dir first", "revoked")?;
     until("the context is refused", || Ok(b.fails("duet client invite anyone --role admin", "revoked").is_ok()))?;
     ensure!(!a.run("duet client list")?.contains("admin@node-2"));
     until("the authority's key is erased", || Ok(!b.path("node/pki/ca.key").exists()))?;
