@@ -79,8 +79,8 @@ fn requests_are_recorded_or_refused_or_counted() -> Result<()> {
     put("second\n\u{1b}")?;
     until("both writes are recorded", || Ok(entries(&site, &options)?.len() == 2))?;
     let keys = Vec::from_iter(entries(&site, &options)?.iter().map(|entry| entry["key"].clone()));
-    ensure!(keys == ["first", "second\n\u{1b}"] && !fs::read_to_string(&file)?.contains("confidential"));
-    ensure!(site.succeed("ops", &format!("audit {options}"))?.ends_with("put second\\n\\u{1b}\n"));
+    ensure!(keys == ["first", "second\\n\\x1b"] && !fs::read_to_string(&file)?.contains("confidential"));
+    ensure!(site.succeed("ops", &format!("audit {options}"))?.ends_with("put second\\n\\x1b\n"));
 
     let kept = file.with_extension("kept");
     for (when_full, recorded) in [("count", "lost entries"), ("refuse", "put")] {
