@@ -690,7 +690,7 @@ impl Handle {
         self.drivers.busy_us()
     }
 
-    /// Waits until all submitted batches are durable, answers the waiting callers, and ends the
+    /// Lets the begun writes get their copies. Then waits until all submitted batches are durable, answers the waiting callers, and ends the
     /// drivers.
     pub async fn shutdown(&self) {
         self.drivers.ask_all(|reply| Command::Shutdown { reply }).await;

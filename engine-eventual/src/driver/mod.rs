@@ -18,6 +18,7 @@ use std::{
     future::Future,
     pin::Pin,
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -48,6 +49,8 @@ const BURST: usize = 4096;
 /// The size at which the shared batch of several steps is submitted, in bytes. The last step may
 /// exceed it.
 const TURN_BYTES: usize = 1 << 20;
+/// The longest [`Drain`]. Within this time, a replica whose peers are silent begins to write alone.
+const DRAIN_TIME: Duration = Duration::from_secs(2);
 
 type Incoming = mpsc::Receiver<(NodeId, Bytes)>;
 type Outgoing = mpsc::Sender<(NodeId, Bytes)>;
@@ -133,6 +136,7 @@ impl EventualEngine {
                 pending_batches: 0,
                 metrics: Metrics::default(),
                 busy,
+                drain: None,
                 shutdown_replies: Vec::new(),
             });
         }
@@ -250,8 +254,16 @@ struct Driver {
     pending_batches: usize,
     metrics: Metrics,
     busy: Busy,
-    /// The callers that wait for the engine's end.
+    drain: Option<Drain>,
+    /// The callers that wait for the engine's end, once the drain is over.
     shutdown_replies: Vec<oneshot::Sender<()>>,
+}
+
+/// The first phase of a clean stop. New writes are refused, and the earlier ones get their copies. Otherwise their outcome
+/// would be unknown.
+struct Drain {
+    until: Instant,
+    replies: Vec<oneshot::Sender<()>>,
 }
 
 /// All events that the driver handles.
@@ -279,26 +291,36 @@ impl Driver {
                 tracing::error!(%error, "the store has failed, so the eventual engine stops");
                 return self.end(error);
             }
-            if !self.shutdown_replies.is_empty() {
-                if self.pending_batches == 0 {
-                    return self.end(StoreError::Closed);
+            if self.shutdown_replies.is_empty() {
+                while let Some((at, id)) = self.wakes.first().copied().filter(|(at, _)| *at <= now) {
+                    self.wakes.remove(&(at, id));
+                    self.ready.insert(id);
                 }
-                continue;
+                self.step_all(now);
+                self.send_beats(now);
+                self.flush(now);
             }
-            while let Some((at, id)) = self.wakes.first().copied().filter(|(at, _)| *at <= now) {
-                self.wakes.remove(&(at, id));
-                self.ready.insert(id);
+            self.finish_drain(now);
+            if !self.shutdown_replies.is_empty() && self.pending_batches == 0 {
+                return self.end(StoreError::Closed);
             }
-            self.step_all(now);
-            self.send_beats(now);
-            self.flush(now);
             self.busy.end();
+        }
+    }
+
+    /// Begins the shutdown once no write waits any more.
+    fn finish_drain(&mut self, now: Instant) {
+        let has_writes =
+            |local: &LocalReplica| matches!(&local.state, ReplicaState::Running(running) if running.has_writes());
+        if let Some(drain) = self.drain.take_if(|drain| now >= drain.until || !self.replicas.values().any(has_writes))
+        {
+            self.shutdown_replies.extend(drain.replies);
         }
     }
 
     async fn next(&mut self) -> Event {
         let wake = self.wakes.first().map(|(at, _)| *at);
-        let wake = [wake, self.peers.due()].into_iter().flatten().min();
+        let wake = [wake, self.peers.due(), self.drain.as_ref().map(|drain| drain.until)].into_iter().flatten().min();
         let wake = async {
             let Some(at) = wake else { return std::future::pending().await };
             let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(at)));
@@ -348,6 +370,7 @@ impl Driver {
 
     fn command(&mut self, command: Command, now: Instant) {
         match command {
+            Command::Write { id, reply, .. } if self.drain.is_some() => reply.send(Err(self.not_running(id))),
             Command::Write { id, write, deadline, reply } => {
                 let ticket = self.next_ticket();
                 let Ok((running, context)) = self.running(id, now) else {
@@ -392,7 +415,9 @@ impl Driver {
             Command::Statuses { reply } => {
                 let _ = reply.send(self.statuses(now));
             }
-            Command::Shutdown { reply } => self.shutdown_replies.push(reply),
+            Command::Shutdown { reply } => {
+                self.drain.get_or_insert(Drain { until: now + DRAIN_TIME, replies: Vec::new() }).replies.push(reply);
+            }
         }
     }
 
@@ -436,7 +461,7 @@ impl Driver {
     fn not_running(&self, id: EpochId) -> Error {
         let unavailable = |why: &str| Error::Unavailable { node: self.config.replica.node, why: why.to_owned() };
         match self.replicas.get(&id).map(|local| &local.state) {
-            _ if !self.shutdown_replies.is_empty() => unavailable("the node is stopping"),
+            _ if self.drain.is_some() || !self.shutdown_replies.is_empty() => unavailable("the node is stopping"),
             Some(ReplicaState::Failed(why)) => unavailable(why),
             Some(_) => unavailable("its replica is being created"),
             None => Error::NotHere { members: Vec::new() },

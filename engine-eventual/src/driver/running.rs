@@ -183,6 +183,11 @@ impl Running {
         self.in_flight.is_some() || self.has_more() || !self.waiting.is_empty() || self.replica.is_open()
     }
 
+    /// Returns whether a write has not been answered yet.
+    pub(crate) fn has_writes(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// Returns whether input waits for the next step.
     fn has_more(&self) -> bool {
         !self.queue.is_empty() || !self.orders.is_empty() || !self.intake.is_empty()

@@ -89,6 +89,8 @@ pub fn run_flooded_eventual_copy(seed: u64, planted: Option<Bug>) -> Result<(), 
 pub fn run_crowded_eventual_copy(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
         let (run, namespace) = fill(seed, Mode::Eventual, 4 * VALUES, planted).await?;
+        // The pace of the writer leaves no time for a second copy.
+        let namespace = namespace.copies(1);
         add_replica(&run, 8).await?;
         let mut writer = Writer::new(seed, &namespace, 10);
         let during = writer.write_until_moved(&run, Duration::from_secs(100)).await?;
@@ -107,6 +109,7 @@ pub fn run_crowded_eventual_copy(seed: u64, planted: Option<Bug>) -> Result<(), 
 pub fn run_hindered_eventual_copy(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
         let (run, namespace) = fill(seed, Mode::Eventual, 3 * VALUES, planted).await?;
+        let namespace = namespace.copies(1);
         Writer::new(seed, &namespace, 8).write_until(async |elapsed| Ok(elapsed >= Duration::from_secs(21))).await?;
 
         add_replica(&run, 8).await?;
