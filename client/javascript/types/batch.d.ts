@@ -33,6 +33,17 @@ export type Condition = {
         member: Data;
     };
 } | {
+    field: {
+        key: Data;
+        field: Data;
+        is: Data;
+    };
+} | {
+    lacks_field: {
+        key: Data;
+        field: Data;
+    };
+} | {
     at_least: {
         key: Data;
         field?: Data;
@@ -74,6 +85,11 @@ export type Step = {
 } | {
     get_counter: {
         key: Data;
+    };
+} | {
+    set_counter: {
+        key: Data;
+        number: number | bigint;
     };
 } | {
     add_member: {
@@ -133,6 +149,8 @@ export type BatchResult = {
  *   | { holds: Lock }
  *   | { has_member: { key: Data, member: Data } }
  *   | { lacks_member: { key: Data, member: Data } }
+ *   | { field: { key: Data, field: Data, is: Data } }
+ *   | { lacks_field: { key: Data, field: Data } }
  *   | { at_least: { key: Data, field?: Data, number: number | bigint } }
  *   | { at_most: { key: Data, field?: Data, number: number | bigint } }} Condition
  */
@@ -143,6 +161,7 @@ export type BatchResult = {
  *   | { delete_prefix: { prefix: Data } }
  *   | { add: { key: Data, field?: Data, amount: number | bigint, id?: Data } }
  *   | { get_counter: { key: Data } }
+ *   | { set_counter: { key: Data, number: number | bigint } }
  *   | { add_member: { key: Data, member: Data } }
  *   | { remove_member: { key: Data, member: Data } }
  *   | { get_field: { key: Data, field: Data } }

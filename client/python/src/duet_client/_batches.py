@@ -12,9 +12,31 @@ from .step import Step
 from .when import Condition
 
 _READS = {"get", "get_counter", "get_field"}
-_WRITES = {"put", "delete", "delete_prefix", "add", "set_counter", "add_member", "remove_member", "set_field", "remove_field", "expire"}
+_WRITES = {
+    "put",
+    "delete",
+    "delete_prefix",
+    "add",
+    "set_counter",
+    "add_member",
+    "remove_member",
+    "set_field",
+    "remove_field",
+    "expire",
+}
 _ADDITIONS = {"add", "set_counter", "add_member", "set_field"}
-_CONDITIONS = {"exists", "absent", "version", "value", "has_member", "lacks_member", "field", "lacks_field", "at_least", "at_most"}
+_CONDITIONS = {
+    "exists",
+    "absent",
+    "version",
+    "value",
+    "has_member",
+    "lacks_member",
+    "field",
+    "lacks_field",
+    "at_least",
+    "at_most",
+}
 
 
 def batch(target: Target, steps: Iterable[Step]) -> Operation[BatchResult]:
