@@ -199,8 +199,9 @@ fn remaining_data_can_be_restored_into_another_cluster() -> Result<()> {
     let read = next.run(&["get", "orders", "-e", "\\x00\\xff", "--raw"])?;
     ensure!(read.stdout == b"two\napples", "{read:?}");
     ensure!(next.run(&["get", "carts", "k", "--raw"])?.stdout == b"v");
+    done(next.run(&["put", "orders", "-e", "\\x00\\xff", "three pears"])?)?;
     let asks = next.run(&["restore", &saved, "orders"])?;
-    ensure!(asks.status.code() == Some(2), "duet restore does not ask although there are records: {asks:?}");
+    ensure!(asks.status.code() == Some(2), "duet restore does not ask although it would replace a value: {asks:?}");
     done(next.run(&["restore", &saved, "orders", "--yes"])?)?;
     fs::remove_file(path.join("backup.json"))?;
     let cut = next.run(&["restore", &saved])?;

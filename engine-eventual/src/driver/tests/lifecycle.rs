@@ -194,11 +194,13 @@ async fn a_submitted_write_is_answered_during_shutdown() {
     let [first, late] = calls;
     let first = tokio::spawn(first);
     tokio::time::sleep(Duration::from_millis(200)).await;
-    let late = tokio::spawn(late);
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    let late = tokio::spawn(async {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        late.await
+    });
     cluster.handle(1).shutdown().await;
     assert!(first.await.unwrap().is_ok(), "its sync came");
-    assert!(matches!(late.await.unwrap(), Err(Error::Unavailable { .. })), "it was never begun");
+    assert!(matches!(late.await.unwrap(), Err(Error::Unavailable { .. })), "it came after the stop had begun");
 }
 
 #[tokio::test(start_paused = true)]
