@@ -40,6 +40,9 @@ struct Promise {
     acknowledged: Option<(Stamp, Bytes)>,
     /// A later value with an unknown outcome.
     unknown: Option<Bytes>,
+    /// Whether the client may have sent the acknowledged write to two members. If the clock of the first one was ahead, its
+    /// copy wins, with the same value and a later version.
+    may_have_twin: bool,
 }
 
 /// The number of writes by outcome.
@@ -92,6 +95,9 @@ impl Ledger {
     pub async fn put(&self, namespace: &Namespace, key: &str, value: Bytes) -> Result<Stamp, ClientError> {
         let written = namespace.put(key.to_owned(), value.clone()).await;
         self.note(key, value, written.as_ref().map(|stamp| *stamp).map_err(ClientError::class));
+        if let Some(promise) = self.keys().get_mut(key) {
+            promise.may_have_twin |= namespace.options().repeatable;
+        }
         written
     }
 
@@ -174,7 +180,10 @@ impl Ledger {
 impl Promise {
     fn allows(&self, found: Option<&(Stamp, Bytes)>) -> bool {
         let maybe = found.is_some_and(|(_, value)| self.unknown.as_ref() == Some(value));
-        maybe || found == self.acknowledged.as_ref()
+        let is_twin = found
+            .zip(self.acknowledged.as_ref())
+            .is_some_and(|(found, known)| found.1 == known.1 && found.0 > known.0);
+        maybe || self.may_have_twin && is_twin || found == self.acknowledged.as_ref()
     }
 }
 
