@@ -234,6 +234,17 @@ impl Model {
         Ok(())
     }
 
+    /// Ends the history. Values with a lease keep the revisions that clients have seen, since these order the queue of a lock.
+    fn end_history(&mut self) {
+        let before = self.clone();
+        for (_, known) in self.values.values_mut() {
+            if matches!(known.expiry, Some(Expiry::Lease(_))) {
+                *known = before.attributes(known);
+            }
+        }
+        self.history = None;
+    }
+
     fn end_lease(&mut self, lease: u64) {
         self.leases.remove(&lease);
         self.values.retain(|_, (_, known)| known.expiry != Some(Expiry::Lease(LeaseId(lease))));
@@ -318,7 +329,11 @@ proptest! {
                     Command::Expire { request, proposed: Hlc::from_millis(now_ms) }
                 }
                 Draft::History(on) => {
-                    model.history = on.then(|| model.history.unwrap_or(model.revision));
+                    if on {
+                        model.history.get_or_insert(model.revision);
+                    } else {
+                        model.end_history();
+                    }
                     Command::Configure { request, history: on.then_some(HISTORY) }
                 }
                 Draft::Compact(keep) => {
