@@ -169,7 +169,7 @@ fn help_tells_what_is_of_a_verb_and_what_is_for_people() {
 #[test]
 fn what_both_modes_take_is_in_the_help() {
     let ns = run(duet(&["ns", "--help"]));
-    for verb in ["set-copies", "members", "set-members", "show", "switch", "verify", "forget"] {
+    for verb in ["set-copies", "replicas", "show", "switch", "verify", "forget"] {
         assert!(ns.out.contains(verb), "{verb} in {}", ns.out);
     }
     assert!(run(duet(&["--help"])).out.contains("--no-session"));

@@ -34,18 +34,3 @@ fn the_help_speaks_of_permissions_and_ttl() {
     }
     check(&mut duet_cli::command());
 }
-
-#[test]
-fn earlier_names_work_beside_the_new_ones() {
-    for line in [
-        "duet ns create shop --nodes 1,2",
-        "duet ns create shop --members 1,2",
-        "duet ns replicas shop 1,2",
-        "duet ns members shop 1,2",
-        "duet ns set-members shop 1,2",
-        "duet snapshot restore file --replace-permissions",
-        "duet snapshot restore file --replace-rights",
-    ] {
-        duet_cli::command().try_get_matches_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
-    }
-}

@@ -155,7 +155,7 @@ impl Admin {
         self.info(proto::Admin::SetCopies { name: NamespaceName::new(name)?, copies }).await
     }
 
-    /// Lets the cluster give a namespace this number of replicas, on nodes of its choice. This needs feature level 5.
+    /// Lets the cluster give a namespace this number of replicas, on nodes of its choice.
     ///
     /// # Errors
     /// [`ClientError`]; `InvalidRequest` for fewer replicas than copies.
@@ -258,7 +258,7 @@ impl Admin {
     }
 
     /// Sets how long a strong namespace keeps earlier values, for [`Namespace::at`](crate::Namespace::at)
-    /// and for watches that were away. `None` ends the history. Needs feature level 2.
+    /// and for watches that were away. `None` ends the history.
     ///
     /// # Errors
     /// [`ClientError`].

@@ -106,7 +106,6 @@ impl Client {
     ///
     /// # Errors
     /// - `NoQuorum` if the cluster has no majority,
-    /// - `NeedsUpgrade` if its feature level is below 2,
     /// - `TooLarge` for more than [`limits::TIMESTAMPS`](crate::limits::TIMESTAMPS), and
     ///   `InvalidRequest` for 0.
     pub async fn timestamps(&self, count: u32) -> Result<Range<u64>, ClientError> {
@@ -119,7 +118,7 @@ impl Client {
     /// Returns the cluster's feature level, and the build of each node.
     ///
     /// # Errors
-    /// `NeedsUpgrade` if every node that answers has the first release.
+    /// [`ClientError`].
     pub async fn upgrade(&self) -> Result<UpgradeInfo, ClientError> {
         match self.cluster.ask_any(Query::Upgrade.into()).await? {
             NodeAnswer { response: Response::Upgrade(info), .. } => Ok(*info),
@@ -145,7 +144,7 @@ impl Client {
     }
 
     /// Asks all nodes at the same time when their certificates expire. Nodes that do not answer are
-    /// left out, and so are nodes of earlier versions, which cannot tell.
+    /// left out.
     ///
     /// # Errors
     /// [`ClientError`] if no node returns the topology in time.

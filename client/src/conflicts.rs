@@ -1,4 +1,4 @@
-//! The conflicts of a namespace: the writes that last-writer-wins has discarded. They need feature level 4.
+//! The conflicts of a namespace: the writes that last-writer-wins has discarded.
 
 use std::{collections::VecDeque, time::Duration};
 

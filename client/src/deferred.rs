@@ -1,4 +1,4 @@
-//! Deferred writes: a strong namespace accepts work without its quorum. They need feature level 5.
+//! Deferred writes: a strong namespace accepts work without its quorum.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -142,8 +142,6 @@ impl DeferredWrites {
             match answer {
                 Ok(page) if page.writes.is_empty() && page.next.is_none() => {}
                 Ok(_) => outboxes.push_back(first),
-                // A node of an earlier release defers nothing.
-                Err(error) if error.needs_upgrade() => {}
                 Err(error) if error.cluster().is_some() && error.class() == crate::Class::Caller => {
                     return Err(error);
                 }

@@ -136,8 +136,6 @@ pub use duet_proto::{
     SwitchStep, Token, Topology, TraceParent, TxnResult, Ungranted, UpgradeInfo, Usage, User, WhenFull, Whoami, Zone,
     audit, limits,
 };
-// Programs for earlier releases know these types by other names.
-pub use duet_proto::{NamedRightsTable as NamedRealm, NamespacePolicy as Terms, RightsTable as Realm};
 pub use duet_routing::{CallOptions, ClientError, EachNode, InvalidSessionToken, LocalNode, Options, SessionToken};
 pub use duet_transport::{
     AsyncUdpSocket, BoxFuture, Identity, InvalidIdentity, Limits, Network, Part, Principal, Revoked, Runtime, Tls,

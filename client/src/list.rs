@@ -1,7 +1,5 @@
 //! Lists of keys: in either direction, by folder, or only counted.
 
-mod released;
-
 use std::{
     collections::VecDeque,
     future::poll_fn,
@@ -208,25 +206,17 @@ impl List {
 /// Fetches a page, of which the caller wants no more than `left` lines.
 async fn fetch(namespace: Namespace, id: Option<NamespaceId>, mut scan: KeyScan, left: u64) -> Fetched {
     scan.limit.entries = scan.limit.entries.min(u32::try_from(left).unwrap_or(u32::MAX));
-    let page = |id| page(&namespace, id, &scan, left);
+    let page = |id| page(&namespace, id, &scan);
     match id {
         None => first_page(&namespace, page).await,
         Some(_) => (page(id).await, id),
     }
 }
 
-async fn page(
-    namespace: &Namespace,
-    id: Option<NamespaceId>,
-    scan: &KeyScan,
-    left: u64,
-) -> Result<KeyPage, ClientError> {
-    let answer = namespace.handle.run_if(Precondition::id(id), Op::List(Box::new(scan.clone()))).await;
-    match answer.map(|answer| answer.outcome) {
-        Ok(Outcome::Listed(page)) => Ok(*page),
-        Ok(other) => Err(namespace.unexpected(&other)),
-        Err(error) if error.needs_upgrade() => released::whole_list(namespace, scan, left).await,
-        Err(error) => Err(error),
+async fn page(namespace: &Namespace, id: Option<NamespaceId>, scan: &KeyScan) -> Result<KeyPage, ClientError> {
+    match namespace.handle.run_if(Precondition::id(id), Op::List(Box::new(scan.clone()))).await?.outcome {
+        Outcome::Listed(page) => Ok(*page),
+        other => Err(namespace.unexpected(&other)),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Zones, and the placement of replicas and leaders. They need feature level 4.
+//! Zones, and the placement of replicas and leaders.
 
 use duet_proto::{
     self as proto, Balance, NamespaceName, NodeFacts, NodeId, NodeInfo, Placement, Query, Response, SettingsPatch,

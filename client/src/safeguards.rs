@@ -1,4 +1,4 @@
-//! The settings that protect the clients of a namespace from switches and restores. They need feature level 4.
+//! The settings that protect the clients of a namespace from switches and restores.
 
 use duet_proto::{self as proto, NamespaceName, RecentClient, Response, Safeguards, SettingsPatch, content};
 use duet_routing::NodeAnswer;

@@ -114,7 +114,6 @@ impl Admin {
     }
 
     /// Changes some settings in one step, and returns all. Changes of other settings at the same time hold, too.
-    /// Nodes up to 0.3.0 need several steps, and replace all quotas at once.
     ///
     /// ```no_run
     /// # async fn example(admin: duet_client::Admin) -> Result<(), duet_client::ClientError> {

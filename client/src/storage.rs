@@ -1,4 +1,4 @@
-//! The disk space of namespaces, its quota, and default quotas. They need feature level 4.
+//! The disk space of namespaces, its quota, and default quotas.
 
 use duet_proto::{self as proto, DefaultQuota, NamespaceName, Query, Response, SettingsPatch, Storage, content};
 use duet_routing::NodeAnswer;

@@ -1,4 +1,4 @@
-//! Rights, quotas and the audit log. They need feature level 3.
+//! Rights, quotas and the audit log.
 
 use bytes::Bytes;
 use duet_proto::{
@@ -188,7 +188,7 @@ impl Admin {
         Ok(head.and_then(|head| audit::Chain::decode(&head.value)).unwrap_or_default())
     }
 
-    /// Notes in the audit log that this client begins a backup of so many namespaces. It needs feature level 4, but no quorum.
+    /// Notes in the audit log that this client begins a backup of so many namespaces. It needs no quorum.
     ///
     /// # Errors
     /// [`ClientError`].

@@ -134,7 +134,7 @@ impl Counter {
     }
 
     /// Adds an amount unless the counter has had an addition with this id, and returns the present number. A retry within an
-    /// hour is safe in both modes, through any member and from any process. Needs feature level 4.
+    /// hour is safe in both modes, through any member and from any process.
     ///
     /// # Errors
     ///
@@ -168,7 +168,7 @@ impl Counter {
     }
 
     /// Sets the number. Unlike an addition, this can be repeated: of two numbers that are set at the same time, the later one
-    /// wins. Additions that the member has not seen are added to it. Needs feature level 4.
+    /// wins. Additions that the member has not seen are added to it.
     ///
     /// # Errors
     /// As [`Namespace::put`], and `WrongType`.

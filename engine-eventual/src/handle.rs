@@ -232,6 +232,7 @@ pub(crate) enum Command {
     Hurry { id: EpochId },
     Damaged { id: EpochId, key: Bytes },
     Standing { id: EpochId, reply: oneshot::Sender<Option<Standing>> },
+    OpenReplicas { reply: oneshot::Sender<Result<(), StoreError>> },
     Statuses { reply: oneshot::Sender<Vec<NamespaceStatus>> },
     Shutdown { reply: oneshot::Sender<()> },
 }
@@ -625,6 +626,14 @@ impl Handle {
         let mut statuses: Vec<_> = statuses.into_iter().flatten().collect();
         statuses.sort_by_key(|status| (status.id, status.epoch));
         statuses
+    }
+
+    /// Opens the stored replicas, if the engine has started without them.
+    ///
+    /// # Errors
+    /// If the list of replicas cannot be read.
+    pub async fn open_replicas(&self) -> Result<(), StoreError> {
+        self.drivers.ask_all(|reply| Command::OpenReplicas { reply }).await.into_iter().collect()
     }
 
     /// Returns the state of every replica, in order. Does not wait for the driver.

@@ -18,8 +18,7 @@ pub struct Envelope {
     pub epoch: Epoch,
     /// The version of the members that the sender uses.
     pub version: u64,
-    /// The time with which the sender stamps writes, in milliseconds. Earlier builds compare it with
-    /// their own.
+    /// The time with which the sender stamps writes, in milliseconds.
     pub time_ms: u64,
     /// The message.
     pub message: Message,
@@ -89,7 +88,7 @@ pub enum Message {
     Compare(Compare),
     /// The sender's records in such a range, if they differ.
     Differs(Differs),
-    /// The first copy of the sender cannot keep up with the writers. From feature level 5.
+    /// The first copy of the sender cannot keep up with the writers.
     SlowDown {
         /// How often the rate of the writers should be halved.
         halvings: u8,
@@ -224,8 +223,7 @@ pub struct Report {
     /// The summary of its data. If two clean replicas have equal frontiers but different values, one of them is
     /// wrong.
     pub summary: Summary,
-    /// The peers whose clocks are too far ahead of the sender's clock, in milliseconds. Only earlier
-    /// builds fill and read this list.
+    /// Always empty. It keeps the bytes that 0.4.0 reads.
     pub ahead: Vec<(NodeId, u64)>,
 }
 

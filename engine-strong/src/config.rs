@@ -21,6 +21,8 @@ pub struct Config {
     pub newest: Level,
     /// The feature level of the cluster, as far as this node knows. It selects the rules for new entries.
     pub level: Arc<AtomicU32>,
+    /// Whether only the catalog's group is opened before [`Handle::open_groups`](crate::Handle::open_groups). Default false.
+    pub opens_later: bool,
     /// The tick of Raft's clock, 5 ms to 1 s. Default 50 ms.
     pub tick: Duration,
     /// The range of the election timeout in ticks. Each group draws a new value every time. Must
@@ -104,7 +106,8 @@ impl Config {
             node,
             boot,
             newest: Level::NEWEST,
-            level: Arc::new(Level::FIRST.0.into()),
+            level: Arc::new(Level::NEWEST.0.into()),
+            opens_later: false,
             tick: Duration::from_millis(50),
             election: 12..20,
             heartbeat: 2,

@@ -130,7 +130,7 @@ pub enum RecoveryStep {
         learners: BTreeSet<NodeId>,
         /// A revision above those that the lost members may have given out.
         revision: u64,
-        /// Whether the leases end after one more TTL. That needs feature level 5.
+        /// Whether the leases end after one more TTL.
         bars_renewals: bool,
     },
 }
@@ -261,6 +261,7 @@ pub(crate) enum Command {
     Logs { reply: oneshot::Sender<Vec<(EpochId, LogState)>> },
     Subscribe { namespace: NamespaceId, wake: mpsc::Sender<()> },
     Statuses { reply: oneshot::Sender<Vec<NamespaceStatus>> },
+    OpenGroups { reply: oneshot::Sender<Result<(), StoreError>> },
     Shutdown { reply: oneshot::Sender<()> },
 }
 
@@ -436,6 +437,14 @@ impl Handle {
     /// Tells the engine the feature level of the cluster. Later proposals are applied by its rules.
     pub fn set_level(&self, level: Level) {
         self.level.fetch_max(level.0, Ordering::Relaxed);
+    }
+
+    /// Opens the stored groups, if the engine has started with only that of the catalog.
+    ///
+    /// # Errors
+    /// If the list of groups cannot be read.
+    pub async fn open_groups(&self) -> Result<(), StoreError> {
+        self.drivers.ask_all(|reply| Command::OpenGroups { reply }).await.into_iter().collect()
     }
 
     /// Ends the watches of a namespace that this node no longer has.

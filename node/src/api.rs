@@ -8,7 +8,7 @@ use duet_console::Session;
 use duet_front::{Caller, Denied, Protocol, Stream, Users};
 use duet_http::{Service, ServingNode, User};
 use duet_proto::{
-    Guest, Level, NamespaceId, NamespaceName, NodeId, PasswordHash, Role, Who,
+    Guest, NamespaceId, NamespaceName, NodeId, PasswordHash, Role, Who,
     enrolment::{Fingerprint, KeyOwner},
 };
 use parking_lot::Mutex;
@@ -186,14 +186,10 @@ impl duet_http::Authenticator for Connection {
     fn secret(&self) -> Option<Vec<u8>> {
         let node = self.api.node.upgrade().ok()?;
         let gate = node.router().gate();
-        let secret = || gate.policy().token_secret(&NamespaceName::system());
-        // A new node replays the catalog from its beginning. Below feature level 4, the secret stays empty.
-        if node.router().view().is_active(node.config().node)
-            && let Some(secret) = Some(secret()).filter(|secret| !secret.is_empty())
-        {
-            return Some(secret);
-        }
-        (node.ready().is_ok() || gate.has_planted(duet_gate::Planted::KeysWithoutSecret)).then(secret)
+        let secret = gate.policy().token_secret(&NamespaceName::system());
+        // A new node replays the catalog from its beginning, and has no secret at first.
+        let is_known = node.router().view().is_active(node.config().node) && !secret.is_empty();
+        (is_known || gate.has_planted(duet_gate::Planted::KeysWithoutSecret)).then_some(secret)
     }
 
     fn node(&self) -> Option<&dyn ServingNode> {
@@ -204,10 +200,6 @@ impl duet_http::Authenticator for Connection {
 impl ServingNode for Api {
     fn id(&self) -> NodeId {
         self.node.id()
-    }
-
-    fn level(&self) -> Level {
-        self.node.upgrade().map_or(Level::FIRST, |node| node.level())
     }
 
     fn now_ms(&self) -> u64 {

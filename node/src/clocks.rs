@@ -15,7 +15,6 @@ use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 use duet_proto::{Boot, NodeId, frame};
 use duet_router::View;
 use duet_store::{NodeClock, Standing};
-use duet_transport::SendError;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -71,9 +70,8 @@ pub(crate) async fn compare(node: Node) -> String {
                 clock.compare();
                 for peer in peers.connected() {
                     let question = Signal::Ask { sent_ms: clock.steady_ms() };
-                    if peers.signal(peer, frame::encode(&question)) == Err(SendError::Unsupported) {
-                        clock.note_earlier(peer);
-                    }
+                    // A lost question is repeated after the pause.
+                    let _ = peers.signal(peer, frame::encode(&question));
                 }
                 log_change(&clock, &mut logged);
                 let pause = if clock.standing() == Standing::Confirmed { PAUSE } else { SHORT_PAUSE };

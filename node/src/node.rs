@@ -517,6 +517,9 @@ impl Node {
         let Some(group) = self.inner.strong.group(NamespaceId::SYSTEM, Epoch::FIRST) else {
             return Some(Problem::new(Starting, "waiting for the other nodes to admit this node"));
         };
+        if let Some(why) = self.inner.router.level_obstacle() {
+            return Some(Problem::new(Starting, why));
+        }
         let is_registered = self.inner.router.ready();
         match group.leader {
             Some(_) if is_registered => None,
@@ -758,17 +761,12 @@ impl Node {
 
     fn save_feeds(&self) {
         let inner = &*self.inner;
-        if self.level() >= duet_proto::Level::TAGGED
+        if self.router().level_obstacle().is_none()
             && inner.disk.check().is_ok()
             && let Err(error) = inner.store.write(inner.feeds.save(inner.boot))
         {
             tracing::warn!(%error, "cannot save the latest changes, so watchers may have to read everything again");
         }
-    }
-
-    /// Returns the feature level of the cluster, as far as this node knows it.
-    pub(crate) fn level(&self) -> duet_proto::Level {
-        self.router().view().cluster_level().level
     }
 
     /// Ends all tasks at once, as in a crash: no leadership is handed over, no request answered and

@@ -11,7 +11,7 @@ use duet_front::{Call, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_proto::{
     Error, Requester, Resource, Response, frame, limits,
-    wire::{self, ReplyFormat, RequestFrame},
+    wire::{self, RequestFrame},
 };
 use duet_store::pausable;
 use duet_transport::{ClientConnection, ReplySender};
@@ -42,18 +42,17 @@ pub(crate) async fn accept(node: Node) {
 async fn serve(node: Node, mut connection: ClientConnection) {
     let requester = Requester { who: (&connection.identity).into(), address: Some(connection.remote) };
     let client = node.router().gate().context(requester);
-    let version = connection.version;
     let mut waiting = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
             Some(()) = waiting.next(), if !waiting.is_empty() => {}
             next = connection.next() => match next {
-                Some(request) if request.withdrawn => refuse_withdrawn(version, &request.body, request.reply),
+                Some(request) if request.withdrawn => refuse_withdrawn(&request.body, request.reply),
                 Some(request) => {
                     // The future has kilobytes. With the allocation first, it is built in its place, and never copied.
                     let place = Box::new_uninit();
-                    let answering = Box::write(place, answer(&node, &client, version, request.body, request.reply));
+                    let answering = Box::write(place, answer(&node, &client, request.body, request.reply));
                     waiting.push(Box::into_pin(answering));
                 }
                 None => break,
@@ -65,50 +64,49 @@ async fn serve(node: Node, mut connection: ClientConnection) {
 }
 
 /// Refuses a request that its client has withdrawn before it was complete.
-fn refuse_withdrawn(version: u32, beginning: &[u8], reply: ReplySender) {
+fn refuse_withdrawn(beginning: &[u8], reply: ReplySender) {
     if let Some(id) = frame::id_of(beginning) {
         let error = Error::TimedOut { after_ms: 0, why: "the client has taken the request back".into() };
-        reply.send(ReplyFormat::new(version, id).encode(Response::Error(error)));
+        reply.send(wire::encode_response(id, &Response::Error(error)));
     }
 }
 
-async fn answer(node: &Node, client: &ClientContext, version: u32, body: Bytes, mut reply: ReplySender) {
+async fn answer(node: &Node, client: &ClientContext, body: Bytes, mut reply: ReplySender) {
     // Borrow the call: futures would store a moved value twice.
-    let decoded = decode(version, &body);
-    let (format, result) = match &decoded {
-        Ok((format, call)) if hold(&call.request).is_some() => {
-            (*format, Box::pin(watch(node, client, call, &mut reply)).await)
+    let decoded = decode(&body);
+    let (id, result) = match &decoded {
+        Ok((id, call)) if hold(&call.request).is_some() => {
+            (*id, Box::pin(watch(node, client, call, &mut reply)).await)
         }
-        Ok((format, call)) => (*format, node.service().call(Origin::Client(client, Charge::Request), call).await),
+        Ok((id, call)) => (*id, node.service().call(Origin::Client(client, Charge::Request), call).await),
         // The frame's length was right, so the next one can be read: this one alone is refused.
         Err(error) => {
             node.counters().requests.malformed(error);
-            let id = frame::id_of(&body).unwrap_or_default();
-            (ReplyFormat::new(version, id), Err(error.clone()))
+            (frame::id_of(&body).unwrap_or_default(), Err(error.clone()))
         }
     };
-    let mut encoded = encode(format, result.unwrap_or_else(Response::Error));
+    let mut encoded = encode(id, &result.unwrap_or_else(Response::Error));
     if let Some(data) = decoded.as_ref().ok().and_then(|(_, call)| call.request.data()) {
         encoded = node.router().gate().hold_encoded(&data.namespace, encoded);
     }
     reply.send(encoded);
 }
 
-fn decode(version: u32, body: &Bytes) -> Result<(ReplyFormat, Call), Error> {
-    let RequestFrame { timeout_ms, request, reply } = wire::decode_request(version, body)?;
+fn decode(body: &Bytes) -> Result<(u64, Call), Error> {
+    let RequestFrame { id, timeout_ms, request } = wire::decode_request(body)?;
     let timeout = Duration::from_millis(timeout_ms.into());
-    Ok((reply, Call { request, route: Route::Local, timeout }))
+    Ok((id, Call { request, route: Route::Local, timeout }))
 }
 
-fn encode(format: ReplyFormat, response: Response) -> Bytes {
-    let body = format.encode(response);
+fn encode(id: u64, response: &Response) -> Bytes {
+    let body = wire::encode_response(id, response);
     if body.len() <= limits::CLIENT_FRAME {
         return body;
     }
     // Only listings become that long. The receiver would close the connection, with all its other requests.
     let error =
         Error::TooLarge { what: Resource::Frame, size: body.len() as u64, limit: limits::CLIENT_FRAME as u64 };
-    format.encode(Response::Error(error))
+    wire::encode_response(id, &Response::Error(error))
 }
 
 /// Holds a watch until it has changes, but not longer than its connection lasts.

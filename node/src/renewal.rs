@@ -104,7 +104,7 @@ async fn renew(node: &Node, stored: &Notify) -> Result<(), String> {
     let authority = node.certificates().authority();
     let signers = Vec::from_iter(node.router().keys().signers().into_iter().map(|signer| signer.address));
     if authority.is_none() && signers.is_empty() && node.router().ready() {
-        return Err("the cluster has no signer; set `tls.ca_key` on three nodes, at feature level 5".into());
+        return Err("the cluster has no signer; set `tls.ca_key` on three nodes".into());
     }
     // A certificate that an operator has issued gets a successor at once, so a fault shows while the operator is there.
     if own.is_renewable() && !own.is_due() {

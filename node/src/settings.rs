@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use duet_engine_eventual::{EngineConfig as Eventual, GossipConfig};
 use duet_engine_strong::Config as Strong;
-use duet_proto::{Boot, Build, DiskId, Process, RoundTrips, portion::Portion};
+use duet_proto::{Boot, Build, DiskId, Level, Process, RoundTrips, portion::Portion};
 use duet_router::{Config as Router, Founder};
 use duet_store::{Start, Store};
 use duet_transport::{Config as Endpoint, Disk, Identity, Limits, Network, TimeSource, Tls};
@@ -65,8 +65,12 @@ impl Settings {
     ) -> Settings {
         let boot = start.boot;
         let seed = seed.unwrap_or_else(|| u64::from(config.node.0) << 32 ^ boot.0);
-        let strong = Strong { newest: build.newest, ..strong(config, boot, seed) };
+        // The router raises the level of the engines, and lets them open an older disk when the cluster's level allows that.
+        let level = Arc::new(start.level.min(Level::OLDEST_SERVED).0.into());
+        let opens_later = !start.level.is_served();
+        let strong = Strong { newest: build.newest, level, opens_later, ..strong(config, boot, seed) };
         let mut eventual = Eventual {
+            opens_later,
             feeds: strong.feeds.clone(),
             copies: strong.copies.clone(),
             throttle: strong.throttle.clone(),

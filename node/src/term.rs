@@ -8,7 +8,7 @@
 //!   id of the namespace (24 bits) · epoch (16 bits) · term of the group (24 bits)
 //! ```
 
-use duet_proto::{Epoch, Error, Level, LocalTerm, Mode, NamespaceId, NamespaceName};
+use duet_proto::{Epoch, Error, LocalTerm, Mode, NamespaceId, NamespaceName};
 
 use crate::Node;
 
@@ -25,11 +25,6 @@ impl Node {
                 let entry = view.namespace(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?;
                 Err(Error::NotHere { members: view.members(&entry.record) })
             }
-            LocalTerm::Untold => {
-                let needs = Level::CLOCKS;
-                let has = self.router().view().cluster_level().level;
-                Err(Error::NeedsUpgrade { what: "terms".into(), needs, has })
-            }
         }
     }
 
@@ -37,10 +32,6 @@ impl Node {
     /// others knows only an old one.
     pub(crate) fn term(&self, name: &NamespaceName) -> LocalTerm {
         let view = self.router().view();
-        // Until all nodes count in this way, clients would refuse those with the lower numbers.
-        if view.cluster_level().level < Level::CLOCKS {
-            return LocalTerm::Untold;
-        }
         let Some(entry) = view.namespace(name) else { return LocalTerm::Elsewhere };
         let id = entry.record.id;
         let epoch = entry.record.epoch;

@@ -319,17 +319,4 @@ impl Admin {
                 | Admin::ShowPlacement { .. }
         )
     }
-
-    /// Returns whether the request needs [`Level::PLACEMENT`](crate::Level::PLACEMENT).
-    #[must_use]
-    pub fn is_placement(&self) -> bool {
-        matches!(
-            self,
-            Admin::ShowBalance
-                | Admin::HoldBalance { .. }
-                | Admin::ShowPlacement { .. }
-                | Admin::DrainNode { .. }
-                | Admin::ReplaceNode { .. }
-        )
-    }
 }

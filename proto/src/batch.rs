@@ -154,10 +154,10 @@ pub enum Action {
         /// The number of actions after those that run only if a condition fails.
         otherwise: u32,
     },
-    /// Reads or changes a counter, a set or a map. From protocol version 3 on.
+    /// Reads or changes a counter, a set or a map.
     Typed(TypedAction),
     /// Ends the batch with [`Error::Aborted`], and undoes the actions before it. It belongs into a part of an `If`. For
-    /// strong namespaces, from protocol version 4 on.
+    /// strong namespaces.
     Abort {
         /// A number that the error repeats, so that the sender knows which abort was reached.
         reason: u32,
@@ -189,7 +189,7 @@ pub enum Test {
     Writes(Comparison, u64),
     /// Compares the lease; 0 without one.
     Lease(Comparison, u64),
-    /// Checks the element of this type and name. The range must be a single key. From protocol version 3 on.
+    /// Checks the element of this type and name. The range must be a single key.
     Element(Kind, Bytes, Check),
 }
 
@@ -316,25 +316,6 @@ impl Action {
     #[must_use]
     pub fn is_read(&self) -> bool {
         matches!(self, Action::Read { .. } | Action::Typed(_)) && !self.is_write()
-    }
-
-    /// Returns the lowest protocol version that has this action.
-    pub(crate) fn version(&self) -> u32 {
-        match self {
-            Action::Abort { .. } => 4,
-            Action::Typed(action) => action.version(),
-            Action::If { conditions, .. }
-                if conditions.iter().any(|it| matches!(it.test, Test::Element(_, _, Check::Version(_)))) =>
-            {
-                5
-            }
-            Action::If { conditions, .. } if conditions.iter().any(|it| matches!(it.test, Test::Element(..))) => 3,
-            Action::Read { .. }
-            | Action::Put { .. }
-            | Action::Update { .. }
-            | Action::Delete { .. }
-            | Action::If { .. } => 2,
-        }
     }
 
     /// Returns the size of the key and the value that the action writes, in bytes.

@@ -49,7 +49,7 @@ pub enum Resource {
     Members,
     /// The nodes of a cluster.
     Nodes,
-    /// The timestamps in one request. From protocol version 2 on.
+    /// The timestamps in one request.
     Timestamps,
 }
 
@@ -315,27 +315,26 @@ pub enum Error {
         has: Level,
     },
     /// An eventual write arrived after its [`StampWindow`](crate::StampWindow), so it did not run.
-    /// Nodes send this from protocol version 2 on, and the client library then sends the write
+    /// The client library then sends the write
     /// again.
     #[error("the write arrived too late: the node's time is {} UTC", moment(*.now_ms))]
     Late {
         /// The time of the node's clock, in milliseconds since 1970.
         now_ms: u64,
     },
-    /// The lease has ended, or has never existed. From protocol version 2 on.
+    /// The lease has ended, or has never existed.
     #[error("lease {lease} not found: it has ended, or it was never granted")]
     LeaseNotFound {
         /// The lease.
         lease: LeaseId,
     },
-    /// There is already a lease with this id. From protocol version 2 on.
+    /// There is already a lease with this id.
     #[error("lease {lease} already exists")]
     LeaseExists {
         /// The lease.
         lease: LeaseId,
     },
-    /// The member no longer has the changes after a cursor, or the data as of a revision. From
-    /// protocol version 2 on.
+    /// The member no longer has the changes after a cursor, or the data as of a revision.
     #[error("this part of the namespace's history is no longer kept: {why}")]
     Compacted {
         /// The reason.
@@ -343,7 +342,7 @@ pub enum Error {
         /// The first revision that is still there, if the namespace counts them.
         first: Option<u64>,
     },
-    /// The key has a value of another type than the request needs. From protocol version 3 on.
+    /// The key has a value of another type than the request needs.
     #[error("the key {} has a {}, but the request is for another type; use another key, or delete this one before a write",
             quoted(.key), .found.map_or("plain value", Kind::name))]
     WrongType {
@@ -352,7 +351,7 @@ pub enum Error {
         /// The type of its value, or `None` for a plain value.
         found: Option<Kind>,
     },
-    /// The client lacks a right. This and the next two exist from protocol version 3 on.
+    /// The client lacks a right.
     #[error("permission denied: {0}; {advice}", advice = .0.advice())]
     Denied(Box<Denial>),
     /// The request would exceed a quota of its namespace.
@@ -366,14 +365,14 @@ pub enum Error {
     /// The table of rights cannot be changed in this way.
     #[error(transparent)]
     Rights(#[from] RightsFault),
-    /// The batch has reached an [`Action::Abort`](crate::Action::Abort), and changed nothing. From protocol version 4 on.
+    /// The batch has reached an [`Action::Abort`](crate::Action::Abort), and changed nothing.
     #[error("the batch has reached its abort with the reason {reason}, and changed nothing")]
     Aborted {
         /// The number in the action.
         reason: u32,
     },
     /// The session may have seen writes that were given up with their member. Nothing was done. The client removes these writes
-    /// from the session, so the next request runs. From protocol version 5 on.
+    /// from the session, so the next request runs.
     #[error(
         "the session may have seen writes that were given up with their replica; it continues without them, so discard \
          the values that it has read, and send the request again"
@@ -405,26 +404,6 @@ impl Error {
     #[must_use]
     pub fn wrong_type(key: &Bytes, found: Option<Kind>) -> Error {
         Error::WrongType { key: key.clone(), found }
-    }
-
-    /// Returns the error in a form that clients with a version of the protocol can read.
-    #[must_use]
-    pub fn for_version(self, version: u32) -> Error {
-        match self {
-            Error::SessionRewound { .. } if version < 5 => Error::TokenNotCovered { why: self.to_string() },
-            Error::Aborted { .. } if version < 4 => Error::InvalidRequest { why: self.to_string() },
-            Error::QuotaExceeded { namespace, quota: QuotaLimit::Disk(limit) } if version < 4 => {
-                Error::QuotaExceeded { namespace, quota: QuotaLimit::Bytes(limit) }.for_version(version)
-            }
-            _ if version >= 3 => self,
-            Error::QuotaExceeded { .. } if self.class() == Class::Retry => {
-                Error::Overloaded { why: self.to_string() }
-            }
-            Error::WrongType { .. } | Error::Denied(_) | Error::QuotaExceeded { .. } | Error::Rights(_) => {
-                Error::InvalidRequest { why: self.to_string() }
-            }
-            error => error,
-        }
     }
 
     /// Returns the class of the error.

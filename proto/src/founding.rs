@@ -29,14 +29,12 @@ impl From<&BTreeMap<NodeId, DiskId>> for Founding {
 }
 
 tagged! {
-    /// The end of a node's greeting, for peers and for clients, in the protocols of feature level 5.
+    /// The end of a node's greeting, for peers and for clients. Tag 3 is not used any more.
     pub struct GreetingFields {
         /// The founding of its cluster. A node with an empty disk has none.
         optional 1 => founding: Option<Founding>,
         /// The [age](ClusterIdentity::founded_ms) of that cluster.
         optional 2 => founded_ms: u64,
-        /// Whether its feature level keeps released builds out.
-        optional 3 => excludes_released: bool,
     }
 }
 
@@ -47,37 +45,16 @@ pub struct ClusterIdentity {
     pub founding: Option<Founding>,
     /// The disks of the founders, and of all nodes in its catalog.
     pub disks: BTreeMap<NodeId, DiskId>,
-    /// Whether this node has founded the cluster with a build that tells the founding.
-    pub is_new: bool,
-    /// The time at which the cluster has reached feature level 4, in milliseconds since 1970, or 0 before that. A new cluster does
-    /// so at once. Of two clusters with one name, clients choose the later one.
+    /// The time at which the cluster has got its secret, in milliseconds since 1970. Of two clusters with one name, clients
+    /// choose the later one.
     pub founded_ms: u64,
-    /// Whether the cluster has reached feature level 5.
-    pub excludes_released: bool,
-}
-
-/// The cluster to which a peer belongs, by its greeting.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Affiliation {
-    /// None so far, or the peer is too old to show it.
-    #[default]
-    Unknown,
-    /// The cluster with this founding.
-    Founded(Founding),
-    /// Some cluster. A released build tells only its own disk.
-    Released(DiskId),
 }
 
 impl ClusterIdentity {
-    /// Returns whether a node belongs to another cluster.
+    /// Returns whether a node with this founding belongs to another cluster. A node with an empty disk has none.
     #[must_use]
-    pub fn is_foreign(&self, node: NodeId, affiliation: &Affiliation) -> bool {
-        match affiliation {
-            Affiliation::Unknown => false,
-            Affiliation::Founded(theirs) => self.founding.as_ref().is_some_and(|ours| !ours.is_same(theirs)),
-            // During an upgrade, a released node may have joined while this one was down.
-            Affiliation::Released(disk) => self.disks.get(&node).map_or(self.is_new, |known| known != disk),
-        }
+    pub fn is_foreign(&self, theirs: Option<&Founding>) -> bool {
+        self.founding.as_ref().zip(theirs).is_some_and(|(ours, theirs)| !ours.is_same(theirs))
     }
 }
 
@@ -97,17 +74,5 @@ mod tests {
         for other in [&[7, 5, 9][..], &[0, 0, 9], &[7], &[7, 8, 9, 10]] {
             assert!(!ours.is_same(&founding(other)), "{other:?}");
         }
-    }
-
-    #[test]
-    fn a_released_node_is_known_by_its_disk() {
-        let disks = [(NodeId(1), DiskId(7))].into();
-        let upgraded = ClusterIdentity { founding: Some(founding(&[7])), disks, ..ClusterIdentity::default() };
-        assert!(!upgraded.is_foreign(NodeId(1), &Affiliation::Released(DiskId(7))));
-        assert!(upgraded.is_foreign(NodeId(1), &Affiliation::Released(DiskId(8))));
-
-        let stranger = Affiliation::Released(DiskId(9));
-        assert!(!upgraded.is_foreign(NodeId(2), &stranger));
-        assert!(ClusterIdentity { is_new: true, ..upgraded }.is_foreign(NodeId(2), &stranger));
     }
 }

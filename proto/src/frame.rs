@@ -1,8 +1,7 @@
 //! Frames: the messages on a stream.
 //!
 //! A frame is the length of its body (4 bytes, little-endian), and the body in the format postcard.
-//! The two sides agree on the protocol version once for each connection, by ALPN: the client offers
-//! all versions that it speaks, and the node takes the highest one that both speak. The decoder is
+//! The two sides agree on the protocol version once for each connection, by ALPN. The decoder is
 //! incremental and has a limit for its buffer.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -10,26 +9,16 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{Error, Resource};
 
-/// The highest version of the client protocol that this build speaks. It speaks all versions from 1
-/// on.
+/// The version of the protocol between clients and nodes.
 pub const VERSION: u32 = 5;
-/// The same for the protocol between nodes.
+/// The version of the protocol between nodes.
 pub const PEER_VERSION: u32 = 4;
-/// ALPN of connections from clients, the highest version first.
-pub const ALPN_CLIENT: [&[u8]; VERSION as usize] =
-    [b"duet-client/5", b"duet-client/4", b"duet-client/3", b"duet-client/2", b"duet-client/1"];
-/// ALPN of connections between nodes, the highest version first.
-pub const ALPN_PEER: [&[u8]; PEER_VERSION as usize] =
-    [b"duet-peer/4", b"duet-peer/3", b"duet-peer/2", b"duet-peer/1"];
+/// ALPN of connections from clients.
+pub const ALPN_CLIENT: &[u8] = b"duet-client/5";
+/// ALPN of connections between nodes.
+pub const ALPN_PEER: &[u8] = b"duet-peer/4";
 /// The length of the header before a body, in bytes.
 pub const HEADER: usize = 4;
-
-/// Returns the version of an ALPN name, if that is one of `names`: [`ALPN_CLIENT`] or
-/// [`ALPN_PEER`].
-#[must_use]
-pub fn version_of(names: &[&[u8]], name: &[u8]) -> Option<u32> {
-    (1..).zip(names.iter().rev()).find(|(_, known)| **known == name).map(|(version, _)| version)
-}
 
 /// The first frame of a stream, in both directions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +27,7 @@ pub struct Hello {
     pub version: u32,
 }
 
-/// The node's answer to a client's [`Hello`], from protocol version 2 on.
+/// The node's answer to a client's [`Hello`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
     /// The version that both sides have agreed on.
@@ -171,21 +160,11 @@ mod tests {
 
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-            for version in [4, 5] {
-                let _ = crate::wire::decode_request(version, &bytes);
-                let _ = crate::wire::decode_response(version, &bytes);
-            }
+            let _ = crate::wire::decode_request(&bytes);
+            let _ = crate::wire::decode_response(&bytes);
             let mut buffer = BytesMut::from(&bytes[..]);
             while let Ok(Some(_)) = take(&mut buffer, 1 << 16) {}
         }
-    }
-
-    #[test]
-    fn names_stand_for_versions() {
-        assert_eq!(version_of(&ALPN_PEER, b"duet-peer/1"), Some(1));
-        assert_eq!(version_of(&ALPN_PEER, b"duet-peer/4"), Some(PEER_VERSION));
-        assert_eq!(version_of(&ALPN_CLIENT, b"duet-client/5"), Some(VERSION));
-        assert_eq!(version_of(&ALPN_CLIENT, b"duet-peer/1"), None);
     }
 
     #[test]

@@ -15,49 +15,23 @@ use serde::{Deserialize, Serialize};
 pub struct Level(pub u32);
 
 impl Level {
-    /// The level of the first release. A cluster whose catalog has no level is at this one.
+    /// The level of a catalog or a disk that names none.
     pub const FIRST: Level = Level(1);
-    /// Nodes issue [timestamps](crate::Request::Timestamps), with a log command of the system
-    /// namespace. Strong namespaces count revisions. Values can have a lifetime, several keys can
-    /// be changed in one request, and changes can be watched.
-    pub const TIMESTAMPS: Level = Level(2);
-    /// The same level, for everything but timestamps.
-    pub const REVISIONS: Level = Level::TIMESTAMPS;
-    /// Nodes compare their clocks with each other, and refuse a disk that went back in time.
-    pub const CLOCKS: Level = Level(3);
-    /// The same level, for counters, sets and maps.
-    pub const TYPES: Level = Level::CLOCKS;
-    /// The same level, for rights, quotas and the audit log.
-    pub const TEAMS: Level = Level::CLOCKS;
-    /// A batch can [abort](crate::Action::Abort).
-    pub const ABORTS: Level = Level(4);
-    /// The same level, for [safeguards](crate::Safeguards), the secret of tokens, and revisions that never fall.
-    pub const SAFEGUARDS: Level = Level::ABORTS;
-    /// The same level, for counters that are set, and for deletes of typed values that hold against late writes.
-    pub const FINAL_DELETES: Level = Level::ABORTS;
-    /// A user can be tied to the key of a certificate.
-    pub const TIED_USERS: Level = Level::ABORTS;
-    /// The same level, for switches in which distant members report to each other.
-    pub const DISTANT_SITES: Level = Level::ABORTS;
-    /// The same level, for quotas of disk space, and default quotas.
-    pub const DISK_QUOTAS: Level = Level::ABORTS;
-    /// The same level, for the placement driver, learners of the catalog, and members that return.
-    pub const PLACEMENT: Level = Level::ABORTS;
-    /// Restores of snapshots, and recoveries without a majority.
-    pub const DISASTERS: Level = Level::ABORTS;
-    /// Lists of conflicts, the freshness of reads, additions with an id, and late writes in eventual epochs.
-    pub const CONFLICTS: Level = Level::ABORTS;
-    /// A namespace has one record of settings. Builds with this level speak protocol 5.
-    pub const TAGGED: Level = Level(5);
-    /// A change of a TTL ranks by the version that it has seen: [`Retimed`](crate::Retimed).
-    pub const SAFE_DEFAULTS: Level = Level(6);
-    /// The highest level that this build supports.
-    pub const NEWEST: Level = Level::SAFE_DEFAULTS;
+    /// The lowest level at which this build serves clients: that of the last release. It raises each lower one.
+    pub const OLDEST_SERVED: Level = Level(5);
+    /// The highest level that this build supports. New clusters begin with it.
+    pub const NEWEST: Level = Level(6);
 
-    /// Returns the next level.
+    /// Returns whether a node serves clients at this level.
+    #[must_use]
+    pub fn is_served(self) -> bool {
+        self >= Level::OLDEST_SERVED
+    }
+
+    /// Returns the level to which a cluster rises from this one.
     #[must_use]
     pub fn next(self) -> Level {
-        Level(self.0 + 1)
+        Level(self.0 + 1).max(Level::OLDEST_SERVED)
     }
 }
 
@@ -83,12 +57,6 @@ impl Build {
     #[must_use]
     pub fn new(version: impl Into<String>) -> Build {
         Build { version: version.into(), oldest: Level::FIRST, newest: Level::NEWEST }
-    }
-
-    /// Returns the first release. Its nodes do not report their build.
-    #[must_use]
-    pub fn first() -> Build {
-        Build { version: "0.1.0".into(), oldest: Level::FIRST, newest: Level::FIRST }
     }
 
     /// Returns whether a node with this build can be part of a cluster at this level.

@@ -53,6 +53,7 @@ mod response;
 pub mod revision;
 mod rights;
 pub mod row;
+mod rules;
 mod settings;
 pub mod snapshot;
 mod stamp;
@@ -105,6 +106,7 @@ pub use rights::{
     Denial, Grant, Grantee, Missing, NamedRightsTable, PasswordHash, Pattern, Right, RightsChange, RightsFault,
     RightsTable, Ungranted, User, Whoami,
 };
+pub use rules::Rules;
 pub use settings::{NamespaceSettings, SettingGroup, SettingsPatch};
 pub use stamp::Stamp;
 pub use status::{

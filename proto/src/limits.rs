@@ -2,10 +2,8 @@
 
 /// The shortest key, in bytes.
 pub const KEY_MIN: usize = 1;
-/// The longest key, in bytes, from [`Level::CLOCKS`](crate::Level::CLOCKS) on. Programs put sets of labels into keys.
+/// The longest key, in bytes. Programs put sets of labels into keys.
 pub const KEY_MAX: usize = 32 << 10;
-/// The longest key below that level, in bytes. Older nodes refuse longer ones.
-pub const KEY_MAX_BEFORE: usize = 4096;
 /// The longest key of a counter, a set or a map, and the longest member or name of a field, in bytes.
 pub const TYPED_KEY_MAX: usize = 4096;
 /// The largest value by default, in bytes.
@@ -112,7 +110,7 @@ pub const OUTBOX_BYTES: u64 = 8 << 30;
 pub const TIMESTAMPS: u32 = 1 << 20;
 
 const _: () = {
-    assert!(KEY_MIN >= 1 && KEY_MIN <= KEY_MAX_BEFORE && KEY_MAX_BEFORE <= KEY_MAX);
+    assert!(KEY_MIN >= 1 && KEY_MIN <= KEY_MAX);
     assert!(2 * KEY_MAX <= INLINE_VALUE, "the bounds of a range do not need a stream of their own");
     assert!(
         4 * TYPED_KEY_MAX + 2 * ADDITION_ID + 64 <= KEY_MAX,

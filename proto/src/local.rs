@@ -9,8 +9,6 @@ pub enum LocalTerm {
     Known(u64),
     /// Only the members of the namespace know it.
     Elsewhere,
-    /// The feature level of the cluster is too low for terms.
-    Untold,
 }
 
 /// A namespace, as one node knows it without asking another.

@@ -57,15 +57,15 @@ pub enum Op {
         #[serde(deserialize_with = "list::<_, _, MANY>")]
         reads: Vec<Bytes>,
     },
-    /// Reads and changes several keys in one step. From protocol version 2 on.
+    /// Reads and changes several keys in one step.
     Batch {
         /// The actions, in order.
         #[serde(deserialize_with = "list::<_, _, MANY>")]
         actions: Vec<Action>,
     },
-    /// Waits for changes. From protocol version 2 on.
+    /// Waits for changes.
     Watch(Box<Watch>),
-    /// Grants, renews or revokes a lease. For strong namespaces. From protocol version 2 on.
+    /// Grants, renews or revokes a lease. For strong namespaces.
     Lease {
         /// The lease.
         id: LeaseId,
@@ -73,7 +73,7 @@ pub enum Op {
         change: LeaseChange,
     },
     /// Returns the entries of a range as of a revision, ordered by key. For strong namespaces with a
-    /// history. From protocol version 2 on.
+    /// history.
     Past {
         /// The keys.
         range: KeyRange,
@@ -84,24 +84,24 @@ pub enum Op {
         /// Whether to count all entries of the range.
         count: bool,
     },
-    /// Returns leases. For strong namespaces. From protocol version 2 on.
+    /// Returns leases. For strong namespaces.
     Leases {
         /// The only lease to return, with its keys. `None` for all, without them.
         id: Option<LeaseId>,
     },
     /// Lets nobody read as of earlier revisions than this one. For strong namespaces with a history, and for the
-    /// role admin. From protocol version 2 on.
+    /// role admin.
     Compact {
         /// The revision.
         revision: u64,
     },
-    /// Returns a page of the elements of counters, sets and maps. From protocol version 3 on.
+    /// Returns a page of the elements of counters, sets and maps.
     Items(Box<ItemScan>),
-    /// Waits for changes, including those of typed values. From protocol version 3 on.
+    /// Waits for changes, including those of typed values.
     WatchAll(Box<Watch>),
-    /// Returns a page of conflicts. From protocol version 4 on.
+    /// Returns a page of conflicts.
     Conflicts(Box<ConflictScan>),
-    /// Removes a conflict from the list. From protocol version 4 on.
+    /// Removes a conflict from the list.
     Dismiss {
         /// Its key, to which the client needs the right to write.
         key: Bytes,
@@ -109,14 +109,14 @@ pub enum Op {
         id: ConflictId,
     },
     /// Returns an empty batch with the revision that was the latest one at a time. For strong namespaces with a history.
-    /// From protocol version 5 on.
+    ///
     RevisionAt {
         /// The time, in milliseconds since 1970.
         time_ms: u64,
     },
-    /// Runs deferred writes, and returns the value of their mark. Only nodes may send it. From protocol version 5 on.
+    /// Runs deferred writes, and returns the value of their mark. Only nodes may send it.
     Replay(Box<Replay>),
-    /// Returns a page of a list of keys, or its count. From protocol version 5 on.
+    /// Returns a page of a list of keys, or its count.
     List(Box<KeyScan>),
 }
 
@@ -399,23 +399,6 @@ impl Op {
             }
             Action::Read { .. } | Action::Delete { .. } | Action::If { .. } | Action::Abort { .. } => false,
         })
-    }
-
-    /// Returns the lowest protocol version that has this operation.
-    #[must_use]
-    pub fn version(&self) -> u32 {
-        match self {
-            Op::Get { .. }
-            | Op::Scan { .. }
-            | Op::Write { .. }
-            | Op::CompareAndSet { .. }
-            | Op::Transaction { .. } => 1,
-            Op::Batch { actions } => actions.iter().map(Action::version).max().unwrap_or(2),
-            Op::Items(_) | Op::WatchAll(_) => 3,
-            Op::Conflicts(_) | Op::Dismiss { .. } => 4,
-            Op::Watch(_) | Op::Lease { .. } | Op::Leases { .. } | Op::Past { .. } | Op::Compact { .. } => 2,
-            Op::RevisionAt { .. } | Op::Replay(_) | Op::List(_) => 5,
-        }
     }
 
     /// Returns whether the operation writes one key without reading, so that a second copy writes the same.

@@ -36,7 +36,7 @@ pub enum WayInBug {
     ForwardsWithoutOptions,
     /// Leaves the problems out of the report of a node.
     ReportsNoProblems,
-    /// Asks the survivors to delete a namespace that has only fallback copies, as `duet recover` of 0.3.0 does.
+    /// Asks the survivors to delete a namespace that has only fallback copies.
     RecoversWithoutFallbacks,
     /// Continues an etcd watch that began in the future, although a recovery has skipped its revision.
     FutureRevisionsUnchecked,

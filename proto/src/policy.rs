@@ -67,7 +67,7 @@ pub enum QuotaLimit {
     Watches(u64),
     /// The changes that the namespace's own administrators make in a row.
     Changes(u64),
-    /// The disk space on each member, with history and tombstones. From protocol version 4 on.
+    /// The disk space on each member, with history and tombstones.
     Disk(u64),
 }
 

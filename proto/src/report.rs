@@ -16,7 +16,7 @@ tagged! {
         optional 2 => problems: Vec<Problem>,
         /// The catalog, as it knows it.
         optional 3 => topology: Option<Topology>,
-        /// The feature level and the builds in that catalog. The first release has none.
+        /// The feature level and the builds in that catalog.
         optional 4 => upgrade: Option<UpgradeInfo>,
         /// Its connections to the other nodes.
         optional 5 => peers: Vec<PeerStatus>,

@@ -213,19 +213,6 @@ impl DataRequest {
         }
         Ok(())
     }
-
-    /// Returns the name of a feature in the request that needs feature level 4.
-    #[must_use]
-    pub fn feature_of_level_4(&self) -> Option<&'static str> {
-        let RequestOptions { freshness, copies, compares_locally, .. } = self.options;
-        if freshness != Freshness::Default || copies > 0 || compares_locally {
-            return Some("freshness and copies for single requests");
-        }
-        match &self.op {
-            Op::Conflicts(_) | Op::Dismiss { .. } => Some("conflicts"),
-            op => (op.version() == 4).then_some("aborts, counters that are set, and additions with an id"),
-        }
-    }
 }
 
 /// The limits for the stamp of an eventual write.

@@ -94,7 +94,7 @@ pub enum Response {
     ConflictCounts(Vec<(NamespaceName, u64)>),
     /// To `RecentRequests`.
     RecentRequests(RecentRequests),
-    /// To `ShowSettings` and `ChangeSettings`. Released clients expect the safeguards after a pin.
+    /// To `ShowSettings` and `ChangeSettings`.
     Settings(Box<NamespaceSettings>, Safeguards),
     /// To `Report`.
     Report(Box<NodeReport>),

@@ -76,7 +76,7 @@ pub enum Slot {
     Sum,
     /// A [`Count`]: the version of the writer's sum that was removed, and that sum.
     Removed,
-    /// A [`Reversal`](crate::receipt::Reversal). From feature level 4 on.
+    /// A [`Reversal`](crate::receipt::Reversal).
     Reversal,
     /// The same as [`Slot::Removed`], but it counts only while the lifetime hides that version. From feature level 6 on.
     Ended,
@@ -115,7 +115,7 @@ pub struct Life {
     #[serde(skip)]
     pub removed: Option<Stamp>,
     /// The time of the first setting that this one has continued without an end in between. Only writers that may not have seen all
-    /// settings store it, from feature level 5 on. It follows `removed`, for which the lowest version then means none.
+    /// settings store it. It follows `removed`, for which the lowest version then means none.
     #[serde(skip)]
     pub born: Option<Hlc>,
     /// Whether the deadline is [provisional](Body::Provisional), so that no time reaches it.

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    DefaultQuota, History, Level, NamespacePolicy, Pattern, Placement, Quota, Recorded, Recording, Retention,
-    WhenFull, Zone, tagged::tagged,
+    DefaultQuota, History, NamespacePolicy, Pattern, Placement, Quota, Recorded, Recording, Retention, WhenFull,
+    Zone, tagged::tagged,
 };
 
 /// Declares each setting once, for the record and for the patch.
@@ -92,7 +92,7 @@ settings! {
     15 => one_copy: bool, in Copies;
 }
 
-/// Settings that share a feature level, a permission, and an entry in the audit log.
+/// Settings that share a permission, and an entry in the audit log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SettingGroup {
     /// The history.
@@ -115,23 +115,6 @@ pub enum SettingGroup {
     Deferral,
     /// The wait for a second copy.
     Copies,
-}
-
-impl SettingGroup {
-    /// Returns the feature level that the group needs, and the name of its feature.
-    #[must_use]
-    pub fn needs(self) -> (Level, &'static str) {
-        match self {
-            SettingGroup::History => (Level::REVISIONS, "histories"),
-            SettingGroup::Quota | SettingGroup::Recording => (Level::TEAMS, "permissions and quotas"),
-            SettingGroup::DiskQuota => (Level::DISK_QUOTAS, "quotas of disk space"),
-            SettingGroup::Pin => (Level::SAFEGUARDS, "pins"),
-            SettingGroup::LeaderZone | SettingGroup::Placement => (Level::PLACEMENT, "moves of replicas"),
-            SettingGroup::Protection => (Level::TAGGED, "protected namespaces"),
-            SettingGroup::Deferral => (Level::TAGGED, "deferred writes"),
-            SettingGroup::Copies => (Level::TAGGED, "a choice between one copy and auto"),
-        }
-    }
 }
 
 impl SettingsPatch {
@@ -175,7 +158,7 @@ impl From<&DefaultQuota> for NamespaceSettings {
 }
 
 impl NamespaceSettings {
-    /// Joins the parts that catalogs, snapshots and nodes of feature level 4 have.
+    /// Joins the parts that snapshots and old catalogs store.
     #[must_use]
     pub fn of_parts(
         history: Option<History>,

@@ -1,4 +1,4 @@
-//! Typed values: counters, sets and maps. They exist from protocol version 3 and [`Level::TYPES`](crate::Level::TYPES) on.
+//! Typed values: counters, sets and maps.
 //!
 //! A typed value consists of *elements*, each with a name and a value. The members of a set are names without a
 //! value. A counter has one element without a name. Numbers are decimal text, in counters and in the fields of maps.
@@ -75,7 +75,7 @@ pub enum TypedAction {
     },
     /// Adds to the number of a counter or a field: `Read`, with the new number.
     Add(Element, i64),
-    /// Adds a member, whose value must be empty, or sets a field: `Put`. From protocol version 4 on, it also sets a counter.
+    /// Adds a member, whose value must be empty, or sets a field: `Put`. It also sets a counter.
     Put(Element, Bytes),
     /// Removes an element: `Deleted`.
     Remove(Element),
@@ -94,9 +94,9 @@ pub enum TypedAction {
         renew: bool,
     },
     /// Like `Put`, but the key may have another type, too. Two sides of a partition can leave a key so, and a restore
-    /// must bring both values back. From protocol version 4 on.
+    /// must bring both values back.
     Restore(Element, Bytes),
-    /// Like `Add`, unless the element has had an addition with this id. From protocol version 4 on.
+    /// Like `Add`, unless the element has had an addition with this id.
     AddOnce {
         /// The counter or field.
         element: Element,
@@ -107,7 +107,7 @@ pub enum TypedAction {
         /// The least time for which the id is known, up to [`limits::ADDITION_ID_MS`].
         keep_ms: u64,
     },
-    /// Reads the amount of the element's addition with this id, if the id is known: `Read`. From protocol version 4 on.
+    /// Reads the amount of the element's addition with this id, if the id is known: `Read`.
     Receipt(Element, Bytes),
 }
 
@@ -125,7 +125,7 @@ pub enum Check {
     AtLeast(i64),
     /// The element is a number of at most this. An absent element counts as 0.
     AtMost(i64),
-    /// The element has this version. From feature level 5 on.
+    /// The element has this version.
     Version(Stamp),
 }
 
@@ -260,17 +260,6 @@ impl TypedAction {
     #[must_use]
     pub fn removes(&self) -> bool {
         matches!(self, TypedAction::Remove(_) | TypedAction::Clear { .. })
-    }
-
-    /// Returns the lowest protocol version that has this action.
-    pub(crate) fn version(&self) -> u32 {
-        match self {
-            TypedAction::Put(Element { kind: Kind::Counter, .. }, _)
-            | TypedAction::Restore(..)
-            | TypedAction::AddOnce { .. }
-            | TypedAction::Receipt(..) => 4,
-            _ => 3,
-        }
     }
 
     /// Checks the action against the limits, and returns its size in bytes without the key.

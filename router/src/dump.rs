@@ -10,7 +10,7 @@ use duet_store::{Overlay, Snapshot, StoreError, read_identity, records};
 
 use crate::{
     catalog::{NamespaceRecord, View},
-    export::{CATALOG, Cursor, Export, has_answers, header, supplement},
+    export::{CATALOG, Cursor, Export, header, supplement},
 };
 
 /// The reason why a disk cannot be saved.
@@ -118,7 +118,7 @@ impl StoredReplica<'_> {
         writer.write(&Frame::Begin(saved.into()))?;
         let mut next = Some(Cursor::START);
         while let Some(cursor) = next {
-            let (block, after) = match export.block(&cursor, has_answers(self.view), None) {
+            let (block, after) = match export.block(&cursor, None) {
                 Err(StoreError::Corrupt { .. }) => {
                     writer.write(&Frame::Abandon)?;
                     return Ok(false);

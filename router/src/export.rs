@@ -7,7 +7,7 @@ use duet_engine_eventual::{Frontier, image as eventual};
 use duet_engine_strong::machine::{MachineError, image as strong};
 use duet_gate::Policy;
 use duet_proto::{
-    Attributes, ClusterName, Digest, Epoch, EpochId, Expiry, Hlc, KeyRange, LeaseId, Level, Mode, NamespaceId,
+    Attributes, ClusterName, Digest, Epoch, EpochId, Expiry, Hlc, KeyRange, LeaseId, Mode, NamespaceId,
     NamespaceName, NodeId, Record, Stamp,
     snapshot::{AnswerPosition, Header, Row, SavedAnswer, SavedNamespace, SavedTimeline, Settings, Supplement},
 };
@@ -82,7 +82,7 @@ impl Export {
     }
 
     pub(crate) fn eventual(store: &Arc<dyn Snapshot>, id: EpochId) -> Result<Option<Export>, StoreError> {
-        // The digest covers the deadline of a lifetime, and a program of 0.3.0 gets another one.
+        // The digest covers the deadline of a lifetime, which a restore makes final.
         let is_final = !eventual::has_provisional_lifetime(&**store, id.namespace)?;
         Ok(eventual::Image::read(&**store, id)?.map(|eventual::Image { frontier, last, summary }| Export {
             frontier: Some(frontier),
@@ -231,21 +231,17 @@ impl Export {
         }
     }
 
-    /// Returns a block, and the cursor of the next one. Only a file of format 2 may have answers.
+    /// Returns a block, and the cursor of the next one.
     /// With `ttls_begin_ms`, the TTLs of provisional values begin at that time.
     pub(crate) fn block(
         &self,
         from: &Cursor,
-        with_answers: bool,
         ttls_begin_ms: Option<u64>,
     ) -> Result<(Bytes, Option<Cursor>), StoreError> {
         let failed = |error: std::io::Error| StoreError::Io { what: format!("cannot encode a block: {error}") };
         if let Content::OfFallback(blocks) = self.content {
             let number = if let Cursor::Block(number) = from { *number } else { 0 };
             let mut block = fallback::read_block(&*self.store, self.id.namespace, number)?;
-            if !with_answers {
-                block = block::without_answers(&block).map_err(failed)?;
-            }
             if let Some(time_ms) = ttls_begin_ms {
                 block = block::with_final_deadlines(&block, time_ms, &mut Digest::default()).map_err(failed)?;
             }
@@ -253,8 +249,7 @@ impl Export {
         }
 
         let mut block = block::Builder::default();
-        let answers = with_answers.then(|| self.answers(from)).transpose()?;
-        let mut rows = self.rows(from)?.chain(answers.into_iter().flatten()).fuse();
+        let mut rows = self.rows(from)?.chain(self.answers(from)?).fuse();
         while !block.is_full()
             && let Some(row) = rows.next()
         {
@@ -345,11 +340,6 @@ pub(crate) fn header(view: &View, cluster: ClusterName, last_timestamp: Hlc, tim
     }
 }
 
-/// Returns whether all nodes can read blocks with answers.
-pub(crate) fn has_answers(view: &View) -> bool {
-    view.cluster_level().level >= Level::TAGGED
-}
-
 /// Returns the supplement of the header.
 pub(crate) fn supplement(view: &View) -> Supplement {
     let names = |has: fn(&duet_proto::NamespaceSettings) -> bool| {
@@ -357,14 +347,12 @@ pub(crate) fn supplement(view: &View) -> Supplement {
         chosen.map(|(name, _)| name.clone()).collect()
     };
     let fixed = view.namespaces.iter().filter(|(_, entry)| !view.settings_of(entry.record.id).automatic);
-    // Below level 5, the supplement must stay empty.
-    let fixed = fixed.filter(|_| view.cluster_level().level >= Level::TAGGED);
     Supplement {
         protected: names(|settings| settings.protected),
         deferred: names(|settings| settings.deferred),
         one_copy: names(|settings| settings.one_copy),
         fixed: fixed.map(|(name, entry)| (name.clone(), entry.record.members.clone())).collect(),
-        has_answers: has_answers(view),
+        has_answers: true,
         clients: enrolment::clients(view).collect(),
         authority: enrolment::signers(view).first().map(|signer| signer.authority),
         ..Supplement::default()

@@ -30,8 +30,10 @@ pub enum Planted {
     TokenOfAnyEpoch,
     /// Leaves the settings of a strong epoch to its first leader.
     SettingsOfFirstLeader,
-    /// Proposes a log command before the cluster's feature level allows it.
+    /// Proposes log entries of the newest feature level before the cluster has it.
     CommandsBeforeLevel,
+    /// Raises an old feature level although an operator holds it.
+    LiftsHeldLevel,
     /// Takes the steps of a recovery without a survey of its own.
     SurvivorsTrustTheCommand,
     /// Lets a node run that was started from a copy of another one's disk.

@@ -112,8 +112,7 @@ impl NodeClock {
     }
 
     /// Returns how far a remote time may be ahead of this node's time, in milliseconds. Two correct
-    /// clocks may differ by twice the allowed drift. After a restart, a node of the first release
-    /// is ahead by half the drift in addition.
+    /// clocks may differ by twice the allowed drift. Half the drift is added as a margin.
     #[must_use]
     pub fn reach_ms(&self) -> u64 {
         2 * self.drift_ms + (self.drift_ms / 2).max(1)
@@ -153,15 +152,9 @@ impl NodeClock {
         self.time().note(peer, asked_ms, self.steady_ms(), reading);
     }
 
-    /// Notes the time that a message of a peer carried. It matters only while the peer's build does
-    /// not compare clocks, or neither node knows the time.
+    /// Notes the time that a message of a peer carried. It matters only while neither node knows the time.
     pub fn note_message(&self, peer: NodeId, time_ms: u64) {
         self.time().note_message(peer, self.steady_ms(), time_ms);
-    }
-
-    /// Notes that the build of a peer does not compare clocks.
-    pub fn note_earlier(&self, peer: NodeId) {
-        self.time().note_earlier(peer);
     }
 
     /// Compares the clocks of all nodes, as far as they have answered.

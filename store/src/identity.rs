@@ -35,7 +35,7 @@ pub struct Start {
     pub disk: DiskId,
     /// The founders of the cluster, if the node has founded it from this disk.
     pub founders: Option<Founders>,
-    /// The founding of the cluster, unless a released build has admitted this disk or used it first.
+    /// The founding of the cluster, unless a release up to 0.3.0 has admitted this disk or used it first.
     pub founding: Option<Founding>,
     /// The highest feature level that the cluster may have, as far as the disk knows. Builds that
     /// do not support it must not open the disk.
@@ -186,7 +186,7 @@ fn read_record(view: &dyn View) -> Result<Option<IdentityRecord>, StoreError> {
     match payload.split_first() {
         Some((&layout::VERSION, rest)) => {
             let identity = parse(layout::IDENTITY, rest)?;
-            Ok(Some(IdentityRecord { identity, level: Level::FIRST, by: Build::first().version }))
+            Ok(Some(IdentityRecord { identity, level: Level::FIRST, by: String::new() }))
         }
         Some((&layout::VERSION_WITH_LEVEL, rest)) => parse(layout::IDENTITY, rest).map(Some),
         Some((&found, _)) => Err(StoreError::Layout { found, ours: layout::VERSION_WITH_LEVEL }),
@@ -310,7 +310,7 @@ mod tests {
         let store = MemoryStore::new();
         let me = identity("c", 1);
         let new = Build::new("2");
-        let old = Build::first();
+        let old = Build { newest: Level::FIRST, ..Build::new("1") };
         open_node(&*store, &me, DiskId(7), &old).unwrap();
         store.write(level_batch(&me, Level(2), &new).unwrap()).unwrap();
         let refused = open_node(&*store, &me, DiskId(7), &old).unwrap_err();

@@ -236,8 +236,8 @@ describe("writes with an unknown outcome", { concurrency: true }, () => {
     assert.equal(carts.resume(`after.${clusterTime() - 3_600_000}`).session, "");
   });
 
-  test("a released node gets nothing that it does not know", async (t) => {
-    const { carts, writes } = await withFault(t, (request) => request.answer(), { isReleased: true });
+  test("a server that tells no time gets no limit", async (t) => {
+    const { carts, writes } = await withFault(t, (request) => request.answer(), { tellsTime: false });
     await carts.resume(`after.${clusterTime()}`).put("k", "v");
 
     const [{ method, headers }] = writes;

@@ -34,12 +34,12 @@ class Exchange {
   }
 }
 
-/** Starts a mock that ends with the test. A released node tells no time. */
-export async function mock(test, handle, { isReleased = false } = {}) {
+/** Starts a mock that ends with the test. */
+export async function mock(test, handle, { tellsTime = true } = {}) {
   const requests = [];
   const server = createServer(async (request, response) => {
     const exchange = new Exchange(request, await text(request).catch(() => ""), response);
-    if (!isReleased) response.setHeader("duet-time-ms", clusterTime());
+    if (tellsTime) response.setHeader("duet-time-ms", clusterTime());
     requests.push(exchange);
     handle(exchange, requests.length);
   });

@@ -278,7 +278,7 @@ class Sessions(MockTest):
         self.assertGreater(limits[-1] - limits[0], 8000)
         self.assertEqual(self.data.session, "")
 
-    def test_a_released_node_gets_nothing_new(self):
+    def test_a_server_that_tells_no_time_gets_no_limit(self):
         self.node.tells_time = False
         self.data.new_session("after.5").put("k", "v")
         self.assertEqual([self.last.command, self.last.headers["duet-before-ms"], self.last.tokens], ["PUT", None, set()])

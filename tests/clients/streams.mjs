@@ -115,12 +115,12 @@ test("a mirror shows only whole states", async (t) => {
 });
 
 describe("a lock", { concurrency: true }, () => {
-  /** Returns a lock from a released node, which does not name the place. */
+  /** Returns a lock, and its place in the queue. */
   async function lockWith(t, handleWatch) {
     const place = { version: "1", reads: 0 };
     const node = await mock(t, (request) => {
       if (request.path.endsWith("watch")) return handleWatch(request);
-      if (request.query.key !== "job/1f") return request.answer({ id: "1f", token: "7" });
+      if (request.query.key !== "job/1f") return request.answer({ id: "1f", token: "7", key: "job/1f", version: "1" });
       place.reads++;
       request.answer("", { etag: `W/"${place.version}"`, "duet-lease": "1f" });
     });

@@ -8,7 +8,7 @@ const origin = process.argv[2];
 const ONLY_ADMIN = "Only the role admin may";
 
 function fill() {
-  for (const command of ["upgrade --raise", "ns create shop", "ns create payroll --members 2,3"]) duet(command);
+  for (const command of ["upgrade --raise", "ns create shop", "ns create payroll --nodes 2,3"]) duet(command);
   withInput("secret\n", "user add ada --password");
   for (const command of ["grant shop --to ada --read", "grant --closed --yes", "set add shop web/tags red"]) duet(command);
   background("bench payroll --yes --workload mixed --keys 20 --rate 60 --duration 10m");

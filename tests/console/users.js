@@ -8,7 +8,7 @@ const origin = process.argv[2];
 
 function fill() {
   // The node with the console is no member, so it must pass each request on in the user's name.
-  for (const command of ["upgrade --raise", "ns create shop --members 2,3", "ns create payroll --members 2,3"]) duet(command);
+  for (const command of ["upgrade --raise", "ns create shop --nodes 2,3", "ns create payroll --nodes 2,3"]) duet(command);
   for (const key of ["shop web/title", "shop web/drafts/1", "shop secret/token", "payroll total"]) duet(`put ${key} first`);
   withInput("right one\n", "user add editor --password");
   for (const rights of ["--prefix web/ --read", "--prefix web/drafts/ --write"]) duet(`grant shop --to editor ${rights}`);

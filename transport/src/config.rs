@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use duet_proto::{Build, DiskId, Level, Process, founding::ClusterIdentity, frame::ALPN_PEER, recovery::Generation};
+use duet_proto::{Build, DiskId, Process, founding::ClusterIdentity, recovery::Generation};
 use quinn::{
     ConnectionIdGenerator, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt, crypto::HmacKey,
 };
@@ -15,17 +15,6 @@ use rand::{RngCore, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{Identity, Network, Tls};
-
-/// Returns the protocol versions that a build speaks. No protocol has a version above the build's
-/// feature level. Simulations have nodes with builds of earlier levels.
-pub(crate) fn spoken<'a>(build: &Build, names: &'a [&'static [u8]]) -> &'a [&'static [u8]] {
-    &names[names.len().saturating_sub(build.newest.0 as usize)..]
-}
-
-/// Returns the same for the protocol between nodes, whose version 4 came with feature level 5.
-pub(crate) fn spoken_to_peers(build: &Build) -> &'static [&'static [u8]] {
-    spoken(build, &ALPN_PEER[usize::from(build.newest < Level::TAGGED)..])
-}
 
 /// The configuration for [`Endpoint::start`](crate::Endpoint::start).
 #[derive(Clone, Debug)]
@@ -197,12 +186,6 @@ pub(crate) fn allow_streams(connection: &quinn::Connection, streams: usize) {
     connection.set_max_concurrent_uni_streams((streams as u32 + STREAMS).into());
     connection.set_receive_window(window.into());
     connection.set_send_window(window.into());
-}
-
-/// Returns whether a build takes part in [signals](crate::Peers::signal). Earlier builds announce
-/// in the QUIC handshake that they accept no datagrams.
-pub(crate) fn signals(build: &Build) -> bool {
-    build.newest >= duet_proto::Level::CLOCKS
 }
 
 /// Returns quinn's settings. By default, quinn leaves some of them unlimited. `signals` says whether

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use duet_proto::{
     ClusterName, NodeId,
     founding::{Founding, GreetingFields},
-    frame::{self, ALPN_CLIENT, Hello, Welcome, version_of},
+    frame::{self, ALPN_CLIENT, Hello, Welcome},
     limits::{CLIENT_FRAME, INLINE_VALUE},
     recovery::Generation,
 };
@@ -250,7 +250,7 @@ impl Connector {
     pub async fn connect(&self, address: &str, node: Option<NodeId>) -> Result<Connection, ConnectError> {
         let failed = |source| ConnectError::Address { address: address.to_owned(), source };
         let tls = self.0.tls.read().clone();
-        let mut client = tls.client(&ALPN_CLIENT)?;
+        let mut client = tls.client(&[ALPN_CLIENT])?;
         client.transport_config(config::transport(&self.0.limits, false));
         let mut left = self.0.resolver.resolve(address, None).await.map_err(failed)?.into_iter();
         let mut last = failed(io::Error::from(io::ErrorKind::NotFound));
@@ -318,53 +318,31 @@ impl Connector {
             };
             return Err(ConnectError::WrongServer { address: address.to_owned(), expected, found });
         }
-        let protocol = tls::protocol(&connection.0).unwrap_or_default();
-        let version = version_of(&ALPN_CLIENT, &protocol).ok_or(refused(Refusal::Version))?;
         let (mut send, receive) = connection.0.open_bi().await.map_err(failed)?;
         let mut reader = FrameReader::new(receive, MAX_WELCOME);
         let lost = |quic: &quinn::Connection| quic.close_reason().map_or(refused(Refusal::Malformed), failed);
-        if write_frame(&mut send, frame::encode(&Hello { version })).await.is_err() {
+        if write_frame(&mut send, frame::encode(&Hello { version: frame::VERSION })).await.is_err() {
             return Err(lost(&connection.0));
         }
         let Some(hello) = reader.next().await.map_err(refused)? else {
             // The reason arrives a moment after the end of the stream.
             return Err(failed(connection.0.closed().await));
         };
-        let greeting = Greeting::decode(version, &hello).map_err(|_| refused(Refusal::Malformed))?;
-        if greeting.version != version {
+        let (welcome, generation, fields): (Welcome, Generation, GreetingFields) =
+            frame::decode(&hello).map_err(|_| refused(Refusal::Malformed))?;
+        if welcome.version != frame::VERSION {
             return Err(refused(Refusal::Version));
         }
-        let server = Server { node: found.node_id().unwrap_or_default(), fields: greeting.fields };
-        self.0.known.send_modify(|known| known.learn(&server, &greeting.generation));
+        let server = Server { node: found.node_id().unwrap_or_default(), fields };
+        self.0.known.send_modify(|known| known.learn(&server, &generation));
         if let Some(refusal) = self.0.known.borrow().refusal(&server) {
             return Err(refused(refusal));
         }
 
-        let time = greeting.now_ms.map(|now_ms| (now_ms, Instant::now()));
+        let time = (welcome.now_ms, Instant::now());
         reader.set_limit(CLIENT_FRAME);
         tokio::spawn(end_if_gone(connection.0.clone(), absent, server, self.0.known.clone()));
-        Ok(Connection::start(connection, (found, version, time), send, reader))
-    }
-}
-
-/// The first frame of a node, in any version.
-#[derive(Default)]
-struct Greeting {
-    version: u32,
-    now_ms: Option<u64>,
-    generation: Generation,
-    fields: Option<GreetingFields>,
-}
-
-impl Greeting {
-    fn decode(version: u32, bytes: &[u8]) -> Result<Greeting, duet_proto::Error> {
-        let (welcome, generation, fields): (Welcome, _, _) = match version {
-            1 => return Ok(Greeting { version: frame::decode::<Hello>(bytes)?.version, ..Greeting::default() }),
-            2 | 3 => (frame::decode(bytes)?, Generation::default(), None),
-            4 => frame::decode(bytes).map(|(welcome, generation)| (welcome, generation, None))?,
-            _ => frame::decode(bytes).map(|(welcome, generation, fields)| (welcome, generation, Some(fields)))?,
-        };
-        Ok(Greeting { version: welcome.version, now_ms: Some(welcome.now_ms), generation, fields })
+        Ok(Connection::start(connection, (found, time), send, reader))
     }
 }
 
@@ -396,9 +374,8 @@ pub struct Connection(Arc<ConnectionState>);
 struct ConnectionState {
     quic: CloseOnDrop,
     server: Identity,
-    version: u32,
     /// The node's time in its greeting, and when the greeting arrived.
-    time: Option<(u64, Instant)>,
+    time: (u64, Instant),
     /// The frames for the shared stream.
     small: Arc<Outbox>,
     /// The frames with a stream of their own. `None` after [`Connection::leave`].
@@ -435,7 +412,7 @@ pub struct Ended {
 impl Connection {
     fn start(
         quic: CloseOnDrop,
-        (server, version, time): (Identity, u32, Option<(u64, Instant)>),
+        (server, time): (Identity, (u64, Instant)),
         send: SendStream,
         reader: FrameReader,
     ) -> Connection {
@@ -449,7 +426,7 @@ impl Connection {
         tokio::spawn(receive_large(quic.0.clone(), into));
         let large = Some(large).into();
         let answers = Some(answers).into();
-        Connection(Arc::new(ConnectionState { quic, server, version, time, small, large, answers, goodbye }))
+        Connection(Arc::new(ConnectionState { quic, server, time, small, large, answers, goodbye }))
     }
 
     /// Queues a frame with `body`, and returns at once. Queued frames are written together.
@@ -540,18 +517,12 @@ impl Connection {
         &self.0.server
     }
 
-    /// Returns the protocol version of the connection.
-    #[must_use]
-    pub fn version(&self) -> u32 {
-        self.0.version
-    }
-
     /// Returns the current time of the node's clock, in milliseconds since 1970, according to its
-    /// greeting. The real time is later by the time that the greeting took to arrive. Returns
-    /// `None` in protocol version 1.
+    /// greeting. The real time is later by the time that the greeting took to arrive.
     #[must_use]
-    pub fn node_ms(&self) -> Option<u64> {
-        self.0.time.map(|(then_ms, then)| then_ms + then.elapsed().as_millis() as u64)
+    pub fn node_ms(&self) -> u64 {
+        let (then_ms, then) = self.0.time;
+        then_ms + then.elapsed().as_millis() as u64
     }
 
     /// Returns QUIC's estimate of the round-trip time.

@@ -10,9 +10,8 @@ use std::{
 };
 
 use duet_proto::{
-    Build,
     enrolment::Fingerprint,
-    frame::{ALPN_CLIENT, ALPN_PEER, version_of},
+    frame::{ALPN_CLIENT, ALPN_PEER},
     recovery::Generation,
 };
 use quinn::Connection;
@@ -116,8 +115,8 @@ impl Endpoint {
             return Err(StartError::Identity { configured: me, certificate: tls.identity().clone() });
         }
         let node = me.node_id().ok_or_else(|| StartError::NotANode(me.clone()))?;
-        let server = server_config(&tls, &limits, &build)?;
-        let peer_tls = Arc::new(PeerTls::new(&tls, &limits, &build)?);
+        let server = server_config(&tls, &limits)?;
+        let peer_tls = Arc::new(PeerTls::new(&tls, &limits)?);
         let failed = |source| StartError::Listen { address: listen, source };
         let socket = network.bind(listen).map_err(failed)?;
         let endpoint = quinn::Endpoint::new_with_abstract_socket(
@@ -231,11 +230,11 @@ impl Endpoint {
         if tls.identity() != &shared.me {
             return Err(StartError::Identity { configured: shared.me.clone(), certificate: tls.identity().clone() });
         }
-        let server = server_config(tls, &shared.limits, shared.peers.build())?;
+        let server = server_config(tls, &shared.limits)?;
         if let Some(warning) = tls.revoked().lifts_all_of(&shared.peer_tls.revoked()) {
             tracing::warn!("{warning}");
         }
-        shared.peer_tls.renew(tls, &shared.limits, shared.peers.build())?;
+        shared.peer_tls.renew(tls, &shared.limits)?;
         shared.reception.renew(tls)?;
         shared.refused_keys.renew(tls.clone());
         shared.endpoint.set_server_config(Some(server));
@@ -302,12 +301,12 @@ impl Drop for Endpoint {
 }
 
 /// Returns the configuration for incoming connections.
-fn server_config(tls: &Tls, limits: &Limits, build: &Build) -> Result<quinn::ServerConfig, TlsError> {
-    let mut server = tls.server(&[config::spoken_to_peers(build), config::spoken(build, &ALPN_CLIENT)].concat())?;
+fn server_config(tls: &Tls, limits: &Limits) -> Result<quinn::ServerConfig, TlsError> {
+    let mut server = tls.server(&[ALPN_PEER, ALPN_CLIENT])?;
     let mut tokens = quinn::ValidationTokenConfig::default();
     tokens.sent(0);
     server
-        .transport_config(config::transport(limits, config::signals(build)))
+        .transport_config(config::transport(limits, true))
         .migration(false)
         .max_incoming(limits.handshakes)
         .incoming_buffer_size(EARLY_PACKETS)
@@ -382,10 +381,10 @@ async fn admit(shared: &Shared, connection: &Connection) -> Result<(), Refusal> 
     }
     shared.peers.knows_cluster().await;
     let protocol = tls::protocol(connection).unwrap_or_default();
-    match (version_of(&ALPN_PEER, &protocol), version_of(&ALPN_CLIENT, &protocol), &identity.principal) {
-        (Some(version), _, Principal::Node(node)) => shared.peers.admit(connection, *node, version).await,
+    match (&protocol[..], &identity.principal) {
+        (ALPN_PEER, Principal::Node(node)) => shared.peers.admit(connection, *node).await,
         // Nodes are clients, too: for namespaces that they do not have, they ask a member.
-        (_, Some(version), _) => {
+        (ALPN_CLIENT, _) => {
             let generation = shared.peers.generation();
             if identity.node_id().is_some_and(|node| generation.is_lost(node)) {
                 return Err(Refusal::Lost);
@@ -394,7 +393,7 @@ async fn admit(shared: &Shared, connection: &Connection) -> Result<(), Refusal> 
                 return Err(Refusal::Revoked);
             }
             let fields = shared.peers.greeting_fields();
-            let client = service::admit(&shared.service, connection, identity, version, &generation, &fields).await?;
+            let client = service::admit(&shared.service, connection, identity, &generation, &fields).await?;
             if shared.peers.generation() != generation {
                 return Err(Refusal::Recovered);
             }

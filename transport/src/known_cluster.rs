@@ -13,8 +13,7 @@ use crate::Refusal;
 #[derive(Clone, Debug)]
 pub(crate) struct Server {
     pub(crate) node: NodeId,
-    /// A released build sends none.
-    pub(crate) fields: Option<GreetingFields>,
+    pub(crate) fields: GreetingFields,
 }
 
 /// The facts that a client has learned from all greetings.
@@ -22,7 +21,6 @@ pub(crate) struct Server {
 pub(crate) struct KnownCluster {
     pub(crate) founding: Option<Founding>,
     founded_ms: u64,
-    excludes_released: bool,
     /// Whether the client runs in a node, which never changes its cluster.
     is_fixed: bool,
     generation: Generation,
@@ -44,7 +42,8 @@ impl KnownCluster {
 
     /// Learns from a greeting, unless it comes from an earlier cluster.
     pub(crate) fn learn(&mut self, server: &Server, generation: &Generation) {
-        if let Some(fields @ GreetingFields { founding: Some(founding), .. }) = &server.fields {
+        let fields = &server.fields;
+        if let Some(founding) = &fields.founding {
             if self.is_foreign(server) {
                 if self.is_fixed || fields.founded_ms <= self.founded_ms {
                     return;
@@ -53,7 +52,6 @@ impl KnownCluster {
             }
             self.founding.get_or_insert_with(|| founding.clone());
             self.founded_ms = self.founded_ms.max(fields.founded_ms);
-            self.excludes_released |= fields.excludes_released;
         }
         if !self.is_foreign(server) {
             self.advance(generation);
@@ -69,8 +67,10 @@ impl KnownCluster {
     }
 
     fn is_foreign(&self, server: &Server) -> bool {
-        let Some(fields) = &server.fields else { return self.excludes_released };
-        self.founding.as_ref().zip(fields.founding.as_ref()).is_some_and(|(ours, theirs)| !ours.is_same(theirs))
+        self.founding
+            .as_ref()
+            .zip(server.fields.founding.as_ref())
+            .is_some_and(|(ours, theirs)| !ours.is_same(theirs))
     }
 }
 
@@ -82,28 +82,25 @@ mod tests {
 
     fn founded_at(founded_ms: u64) -> Server {
         let founding = Some(Founding([(NodeId(1), Some(DiskId(founded_ms)))].into()));
-        let fields = GreetingFields { founding, founded_ms, excludes_released: true, ..GreetingFields::default() };
-        Server { node: NodeId(1), fields: Some(fields) }
+        let fields = GreetingFields { founding, founded_ms, ..GreetingFields::default() };
+        Server { node: NodeId(1), fields }
     }
 
     #[test]
     fn a_client_chooses_the_later_cluster_in_any_order() {
-        let released = Server { node: NodeId(1), fields: None };
         for order in [[5, 9], [9, 5]] {
             let mut known = KnownCluster::default();
-            assert_eq!(known.refusal(&released), None);
             order.iter().for_each(|time| known.learn(&founded_at(*time), &Generation::default()));
 
             assert_eq!(known.refusal(&founded_at(9)), None);
             assert_eq!(known.refusal(&founded_at(5)), Some(Refusal::OtherFounding));
-            assert_eq!(known.refusal(&released), Some(Refusal::OtherFounding));
         }
     }
 
     #[test]
     fn a_node_stays_with_its_cluster() {
         let mut known = KnownCluster::default();
-        known.fix(&founded_at(5).fields.unwrap().founding.unwrap());
+        known.fix(&founded_at(5).fields.founding.unwrap());
         known.learn(&founded_at(9), &Generation::default());
         assert_eq!(known.refusal(&founded_at(9)), Some(Refusal::OtherFounding));
     }

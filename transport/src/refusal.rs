@@ -42,7 +42,7 @@ refusals! {
     /// The sender claims to be another node than its certificate says.
     ClaimedId = 3, "claimed_id", "the node id differs from the one in the certificate";
     /// The two sides have no protocol version in common.
-    Version = 4, "version", "the protocol version is not supported; the two sides run incompatible releases";
+    Version = 4, "version", "the two sides have no protocol version in common; clients and nodes both need release 0.4.0 or later";
     /// A message cannot be read.
     Malformed = 5, "malformed", "the other side sent a malformed message";
     /// A frame is larger than the limit.

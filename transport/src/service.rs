@@ -198,8 +198,6 @@ pub struct ClientConnection {
     pub identity: Identity,
     /// Its address.
     pub remote: SocketAddr,
-    /// The version of the protocol that it speaks.
-    pub version: u32,
     reader: FrameReader,
     large: mpsc::Receiver<Request>,
     /// When the client is asked to leave. `None` afterwards.
@@ -476,7 +474,6 @@ pub(crate) async fn admit(
     service: &ClientService,
     connection: &Connection,
     identity: Identity,
-    version: u32,
     generation: &Generation,
     fields: &GreetingFields,
 ) -> Result<ClientConnection, Refusal> {
@@ -485,16 +482,11 @@ pub(crate) async fn admit(
     let mut reader = FrameReader::new(receive, MAX_GREETING);
     let hello = reader.next().await?.ok_or(Refusal::Malformed)?;
     let hello: Hello = frame::decode(&hello).map_err(|_| Refusal::Malformed)?;
-    if hello.version != version {
+    if hello.version != frame::VERSION {
         return Err(Refusal::Version);
     }
-    let welcome = Welcome { version, now_ms: service.clock.now_ms() };
-    let greeting = match version {
-        1 => frame::encode(&Hello { version }),
-        2 | 3 => frame::encode(&welcome),
-        4 => frame::encode(&(welcome, generation)),
-        _ => frame::encode(&(welcome, generation, fields)),
-    };
+    let welcome = Welcome { version: frame::VERSION, now_ms: service.clock.now_ms() };
+    let greeting = frame::encode(&(welcome, generation, fields));
 
     // Larger requests arrive on streams of their own, which have limited memory.
     reader.set_limit(INLINE_VALUE);
@@ -537,7 +529,6 @@ pub(crate) async fn admit(
     Ok(ClientConnection {
         identity,
         remote: connection.remote_address(),
-        version,
         reader,
         large,
         goodbye: Some(service.goodbye_time(began)),

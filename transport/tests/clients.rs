@@ -279,7 +279,7 @@ async fn a_client_that_reads_nothing_ends_of_old_age_too() {
             }
         });
         let certificate = world.forge("duet://c1/client/app", Validity::CENTURY);
-        let client = Intruder::new(world.net.host(ip(66)), ALPN_CLIENT[0], Some(&certificate));
+        let client = Intruder::new(world.net.host(ip(66)), ALPN_CLIENT, Some(&certificate));
         let connection = client.connect(address(1)).await.unwrap();
         let (mut send, _receive) = connection.open_bi().await.unwrap();
         send.write_all(&framed(&encode(&Hello { version: VERSION }))).await.unwrap();

@@ -2,11 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::common::{PORT, World, address, cluster, echo, introduce, ip, soon, until};
+use crate::common::{PORT, World, address, echo, introduce, ip, soon, until};
 use bytes::Bytes;
-use duet_proto::{Build, Level, NodeId};
+use duet_proto::NodeId;
 use duet_transport::{
-    Endpoint, Identity, Lane, Refusal, SendError,
+    Endpoint, Lane, Refusal, SendError,
     sim::{Link, Packet},
 };
 use tokio::{sync::mpsc::Receiver, time::Instant};
@@ -331,12 +331,10 @@ fn the_same_seed_gives_the_same_packets() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn signals_pass_a_stalled_lane_and_spare_earlier_builds() {
+async fn signals_pass_a_stalled_lane() {
     let mut world = World::new(1);
-    let mut nodes = world.nodes(2);
-    let tls = world.tls(&Identity::node(cluster(), NodeId(3)));
-    nodes.push(world.node_of(3, tls, Build { newest: Level::TIMESTAMPS, ..Build::new("earlier") }));
-    nodes.iter().for_each(|node| introduce(node, 3));
+    let nodes = world.nodes(2);
+    nodes.iter().for_each(|node| introduce(node, 2));
     until("all are connected", || all_connected(&nodes)).await;
     let peers = nodes[0].peers();
     let mut signals = nodes[1].peers().take_signals().unwrap();
@@ -348,7 +346,5 @@ async fn signals_pass_a_stalled_lane_and_spare_earlier_builds() {
         peers.signal(NodeId(2), number(n)).unwrap();
         expect(&mut signals, 1, n).await;
     }
-    assert_eq!(peers.signal(NodeId(3), number(1)), Err(SendError::Unsupported));
-    assert_eq!(nodes[2].peers().signal(NodeId(1), number(1)), Err(SendError::Unsupported));
     assert_eq!(peers.signal(NodeId(9), number(1)), Err(SendError::Unknown));
 }

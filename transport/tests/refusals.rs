@@ -5,33 +5,25 @@ use std::{sync::Arc, time::Duration};
 
 use crate::common::{Intruder, World, address, cluster, echo, framed, ip, soon};
 use duet_proto::{
-    Build, Level, NodeId, Process,
-    frame::{Hello, encode},
+    Build, DiskId, Level, NodeId, Process,
+    founding::GreetingFields,
+    frame::{ALPN_CLIENT, ALPN_PEER, Hello, PEER_VERSION, VERSION, encode},
 };
 use duet_transport::{
     CertificateAuthority, Config, ConnectError, Connector, Identity, Refusal, Revoked, StartError, TimeSource,
     Validity,
 };
-use serde::Serialize;
-
-#[derive(Serialize)]
-struct PeerHello {
-    version: u32,
-    node: u32,
-}
 
 fn hello(version: u32) -> Vec<u8> {
     framed(&encode(&Hello { version })).to_vec()
 }
 
+/// Returns the greeting of a node with an empty disk.
 fn peer_hello(version: u32, node: u32) -> Vec<u8> {
-    framed(&encode(&PeerHello { version, node })).to_vec()
+    let greeting = (version, node, Build::new("test"), Level::FIRST, Process::default());
+    let disk = (DiskId(1), 0u64, false, Vec::<()>::new());
+    framed(&encode(&(greeting, disk, GreetingFields::default()))).to_vec()
 }
-
-/// The greeting of the first release, which never changes.
-const VERSION: u32 = 1;
-const ALPN_CLIENT: &[u8] = b"duet-client/1";
-const ALPN_PEER: &[u8] = b"duet-peer/1";
 
 #[tokio::test(start_paused = true)]
 async fn each_intruder_is_told_why() {
@@ -62,18 +54,20 @@ async fn each_intruder_is_told_why() {
         ("no identity", forge("https://example.org/"), ALPN_PEER, none(), none(), Refusal::NoIdentity),
         ("a client as peer", client(), ALPN_PEER, none(), none(), Refusal::WrongRole),
         ("unknown protocol", client(), b"h3", none(), none(), Refusal::Handshake),
+        ("client of 0.3.0", client(), b"duet-client/4", none(), none(), Refusal::Version),
+        ("peer of 0.3.0", peer(), b"duet-peer/3", none(), none(), Refusal::Version),
         ("silence", client(), ALPN_CLIENT, none(), none(), Refusal::Timeout),
-        ("another's id", peer(), ALPN_PEER, peer_hello(VERSION, 3), none(), Refusal::ClaimedId),
-        ("our own id", forge("duet://c1/node/1"), ALPN_PEER, peer_hello(VERSION, 1), none(), Refusal::ClaimedId),
+        ("another's id", peer(), ALPN_PEER, peer_hello(PEER_VERSION, 3), none(), Refusal::ClaimedId),
+        ("our own id", forge("duet://c1/node/1"), ALPN_PEER, peer_hello(PEER_VERSION, 1), none(), Refusal::ClaimedId),
         ("client of the future", client(), ALPN_CLIENT, hello(VERSION + 1), none(), Refusal::Version),
-        ("peer of the future", peer(), ALPN_PEER, peer_hello(VERSION + 1, 2), none(), Refusal::Version),
+        ("peer of the future", peer(), ALPN_PEER, peer_hello(PEER_VERSION + 1, 2), none(), Refusal::Version),
         ("client's garbage", client(), ALPN_CLIENT, garbage.clone(), none(), Refusal::Malformed),
         ("peer's garbage", peer(), ALPN_PEER, garbage, none(), Refusal::Malformed),
         ("huge greeting", client(), ALPN_CLIENT, huge.clone(), none(), Refusal::TooLarge),
         ("huge frame", client(), ALPN_CLIENT, [hello(VERSION), huge.clone()].concat(), none(), Refusal::TooLarge),
         ("huge frame on its own", client(), ALPN_CLIENT, hello(VERSION), huge, Refusal::TooLarge),
-        ("unknown lane", peer(), ALPN_PEER, peer_hello(VERSION, 2), no_lane, Refusal::Malformed),
-        ("huge frame in a lane", peer(), ALPN_PEER, peer_hello(VERSION, 2), huge_in_lane, Refusal::TooLarge),
+        ("unknown lane", peer(), ALPN_PEER, peer_hello(PEER_VERSION, 2), no_lane, Refusal::Malformed),
+        ("huge frame in a lane", peer(), ALPN_PEER, peer_hello(PEER_VERSION, 2), huge_in_lane, Refusal::TooLarge),
     ];
     for (what, certificate, alpn, first, then, expected) in cases {
         let before = node.stats().refusals.get(&expected).copied().unwrap_or(0);
@@ -96,7 +90,7 @@ async fn who_is_revoked_before_the_greeting_is_not_let_in() {
     echo(&node);
     for (uri, alpn, greeting) in [
         ("duet://c1/client/app", ALPN_CLIENT, hello(VERSION)),
-        ("duet://c1/node/2", ALPN_PEER, peer_hello(VERSION, 2)),
+        ("duet://c1/node/2", ALPN_PEER, peer_hello(PEER_VERSION, 2)),
     ] {
         let stolen = world.forge(uri, Validity::CENTURY);
         let thief = Intruder::new(world.net.host(ip(66)), alpn, Some(&stolen));
@@ -186,10 +180,5 @@ async fn a_build_that_is_too_old_is_kept_out_and_told_why() {
     nodes[1].peers().set(NodeId(3), address(3).to_string());
     let refused = || nodes[1].stats().refusals.get(&Refusal::Outdated).copied().unwrap_or(0) > 0;
     crate::common::until("the caller refuses it, too", refused).await;
-    // The greeting of the first release has no feature levels.
-    let certificate = world.forge("duet://c1/node/4", Validity::CENTURY);
-    let first = Intruder::new(world.net.host(ip(66)), ALPN_PEER, Some(&certificate));
-    let seen = soon("the end", first.say(address(1), &peer_hello(VERSION, 4), &[])).await;
-    assert_eq!(seen, Some(Refusal::Version));
     assert_eq!(nodes[0].peers().connected(), [NodeId(2)]);
 }

@@ -57,11 +57,7 @@ export async function deleteFolder(namespace, prefix, deleted) {
 export function downloadFolder(namespace, prefix) {
   async function* records(form) {
     for await (const { values } of pages("values", namespace, prefix, form)) yield* values;
-    try {
-      for await (const element of duet.namespace(namespace).elements({ prefix: unescaped(prefix) })) yield recordOf(element);
-    } catch (error) {
-      if (error.code !== "needs_upgrade") throw error;
-    }
+    for await (const element of duet.namespace(namespace).elements({ prefix: unescaped(prefix) })) yield recordOf(element);
   }
   const run = async (_, form) => {
     let [lines, length, leased] = [[], 0, 0];

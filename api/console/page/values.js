@@ -75,11 +75,7 @@ export async function read(namespace, name, last) {
   const key = unescaped(name);
   const entry = await namespace.get(key, { known: last?.entry });
   if (entry) return entry === last?.entry ? last : shown(entry, VALUE_BYTES);
-  try {
-    for await (const { type, expiresMs } of namespace.elements({ key, page: 1, keysOnly: true })) return { kind: type, expiresMs };
-  } catch (/** @type {any} */ error) {
-    if (error.code !== "needs_upgrade") throw error;
-  }
+  for await (const { type, expiresMs } of namespace.elements({ key, page: 1, keysOnly: true })) return { kind: type, expiresMs };
   return { kind: "absent" };
 }
 

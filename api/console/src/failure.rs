@@ -32,11 +32,3 @@ impl From<ClientError> for Failure {
         Failure::new(status, error.code(), error)
     }
 }
-
-/// Treats a feature that the cluster lacks as one without any data.
-pub(crate) fn if_supported<T: Default>(result: Result<T, ClientError>) -> Result<T, ClientError> {
-    match result {
-        Err(error) if error.needs_upgrade() => Ok(T::default()),
-        result => result,
-    }
-}

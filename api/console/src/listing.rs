@@ -7,10 +7,7 @@ use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{
-    failure::{Failure, if_supported},
-    session::Escaped,
-};
+use crate::{failure::Failure, session::Escaped};
 
 /// The lines of one answer.
 const LINES: usize = 100;
@@ -116,9 +113,10 @@ fn clipped(range: &KeyRange, start: &Bytes, end: Option<&Bytes>) -> Option<KeyRa
 
 /// Returns the ranges that the user may read, sorted by their beginnings.
 async fn readable(client: &Client, name: &NamespaceName) -> Result<Vec<KeyRange>, ClientError> {
-    let Some(me) = if_supported(client.whoami().await.map(Some))?.filter(|me| me.certificate != Role::Admin) else {
+    let me = client.whoami().await?;
+    if me.certificate == Role::Admin {
         return Ok(vec![KeyRange::all()]);
-    };
+    }
     // Without a quorum of the catalog, the nodes still decide each request.
     let is_closed = async || {
         client.admin().rights(Some(name.as_str())).await.is_ok_and(|all| all.iter().any(|part| part.realm.closed))
@@ -149,7 +147,7 @@ async fn page(namespace: &Namespace, range: &KeyRange, size: usize) -> Result<(K
     let typed = namespace.items(range.clone()).first_of_each().page(size as u32).take(size);
     let typed = typed.map_ok(|item| (item.element.key, Some(item.element.kind)));
     let (plain, typed) = tokio::join!(plain.try_collect::<Keys>(), typed.try_collect::<Keys>());
-    let both = [plain?, if_supported(typed)?];
+    let both = [plain?, typed?];
     let end = both.iter().filter_map(|keys| keys.get(size - 1)).map(|(key, _)| next_key(key)).min();
     let mut keys: Keys =
         both.into_iter().flatten().filter(|(key, _)| end.as_ref().is_none_or(|end| key < end)).collect();

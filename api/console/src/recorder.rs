@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use crate::{
-    failure::{Failure, if_supported},
+    failure::Failure,
     load::{Load, STEP_MS},
 };
 
@@ -53,7 +53,7 @@ impl Recorder {
         user: &Client,
         RecorderQuery { namespace, node }: RecorderQuery,
     ) -> Result<Value, Failure> {
-        let is_admin = if_supported(user.whoami().await.map(|me| me.certificate == Role::Admin))?;
+        let is_admin = user.whoami().await?.certificate == Role::Admin;
         let mut selected = None;
         if !is_admin || namespace.is_some() {
             let topology = user.topology().await?;

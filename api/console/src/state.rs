@@ -16,10 +16,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::{
-    affected::affected,
-    failure::{Failure, if_supported},
-};
+use crate::{affected::affected, failure::Failure};
 
 /// The tabs of a user share a sample of this age.
 const FRESH: Duration = Duration::from_millis(500);
@@ -43,7 +40,7 @@ pub(crate) struct Observer(Mutex<Option<Arc<Sample>>>);
 struct Sample {
     at: Instant,
     report: Report,
-    me: Option<Whoami>,
+    me: Whoami,
     by_namespace: Option<BTreeMap<String, Traffic>>,
     /// The requests per second.
     by_node: BTreeMap<NodeId, f64>,
@@ -124,7 +121,7 @@ impl Observer {
             }));
             report.add_differences(&before.report.differences());
         }
-        let me = if_supported(me.map(Some))?;
+        let me = me?;
         Ok(last.insert(Arc::new(Sample { at, report, me, by_namespace, by_node })).clone())
     }
 }

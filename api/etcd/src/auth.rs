@@ -112,7 +112,7 @@ impl Auth<'_> {
             return Err(error::no_user());
         }
         let password = match request.options.is_some_and(|options| options.no_password) {
-            true => tie(&*self.api.gate().policy(), &request.name, caller),
+            true => tie(&request.name, caller),
             false => Some(self.hash(request.password, &request.hashed_password).await?),
         };
         Ok(pb::AuthUserAddResponse { header: self.change(RightsChange::AddUser(request.name, password)).await? })

@@ -113,7 +113,7 @@ impl Term {
         }
     }
 
-    /// Returns the term for an answer. Older clusters have only the epoch.
+    /// Returns the term for an answer. Until a member has reported one, that is the epoch.
     fn latest(&self, epoch: Epoch) -> u64 {
         match self.known.load(Relaxed) {
             0 => epoch.0.into(),
@@ -379,7 +379,6 @@ impl EtcdNamespace {
             LocalTerm::Known(term) => self.state.term.note(term),
             // Boxed, because usually this node is a member.
             LocalTerm::Elsewhere => Box::pin(self.state.term.fetch(self)).await,
-            LocalTerm::Untold => {}
         }
         Ok(answer)
     }

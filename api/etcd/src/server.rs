@@ -230,7 +230,7 @@ mod tests {
         }
 
         fn term(&self, _: &NamespaceName) -> LocalTerm {
-            LocalTerm::Untold
+            LocalTerm::Elsewhere
         }
 
         fn in_contact(&self, _: &NamespaceName) -> bool {

@@ -12,15 +12,13 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use duet_proto::{
-    Action, ActionResult, Comparison, Condition, Consistency, Error, KeyRange, LeaseId, Level, Test, limits,
-};
+use duet_proto::{Action, ActionResult, Comparison, Condition, Consistency, Error, KeyRange, LeaseId, Test, limits};
 use tonic::{Code, Status};
 
 use crate::{
     error,
     kv::{check_range, lifetime},
-    namespace::{Done, EtcdNamespace, ReadPoint, key_range},
+    namespace::{EtcdNamespace, ReadPoint, key_range},
     wire::{
         etcdserverpb::{
             Compare, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
@@ -58,13 +56,7 @@ pub(crate) async fn run(namespace: &EtcdNamespace, request: TxnRequest) -> Resul
             |action: &Action| matches!(action, Action::Delete { range, .. } if range.only_key().is_none());
         let gathers = actions.iter().any(deletes_range) && namespace.is_eventual();
         let member = if gathers { Box::pin(namespace.gather()).await } else { None };
-        let ran = match namespace.try_batch_on(member, Consistency::Linearizable, actions).await {
-            Err(Error::NeedsUpgrade { needs: Level::ABORTS, .. }) => {
-                Box::pin(run_without_aborts(namespace, &request, &past)).await?
-            }
-            ran => ran,
-        };
-        match ran {
+        match namespace.try_batch_on(member, Consistency::Linearizable, actions).await {
             Ok(done) => break done,
             Err(Error::Aborted { reason }) if let Some(Err(why)) = past.get(reason as usize) => {
                 return Err(why.clone());
@@ -89,41 +81,6 @@ type PastReads = VecDeque<Result<RangeResponse, Status>>;
 /// Returns an abort for each read that has failed. Its reason is the read's position.
 fn aborts(past: &PastReads) -> impl Iterator<Item = Option<Action>> {
     (0..).zip(past).map(|(reason, read)| read.is_err().then_some(Action::Abort { reason }))
-}
-
-/// Runs a transaction at a feature level that has no aborts, and returns what its batch would have returned.
-async fn run_without_aborts(
-    namespace: &EtcdNamespace,
-    request: &TxnRequest,
-    past: &PastReads,
-) -> Result<Result<Done, Error>, Status> {
-    let mut branches = branches(request, &mut aborts(past))?;
-    let [success, failure] = branches.each_mut().map(disable_if_aborting);
-    let ran = namespace.try_batch(Consistency::Linearizable, choose(&request.compare, branches)?).await;
-    Ok(ran.and_then(|done| {
-        let held = matches!(done.results.first(), Some(ActionResult::If { held: true }));
-        let reason = if held { success } else { failure };
-        reason.map_or(Ok(done), |reason| Err(Error::Aborted { reason }))
-    }))
-}
-
-/// Rewrites a branch with an abort for a feature level that has no aborts, and returns the first abort's reason.
-///
-/// The actions move into a part of an `If` that never runs, so that the gate still checks their rights. The caller fails
-/// the transaction if this branch is chosen, even if the abort is in a part of an inner transaction that would not run.
-fn disable_if_aborting(branch: &mut Vec<Action>) -> Option<u32> {
-    let skip = |actions| Action::If { conditions: Vec::new(), at_start: true, then: 0, otherwise: actions };
-    let mut first = None;
-    for action in branch.iter_mut() {
-        if let Action::Abort { reason } = *action {
-            first = first.or(Some(reason));
-            *action = skip(0);
-        }
-    }
-    if first.is_some() {
-        branch.insert(0, skip(branch.len() as u32));
-    }
-    first
 }
 
 /// Returns the write of a single put.
@@ -378,23 +335,5 @@ impl AnswerBuilder<'_> {
             skip(&mut self.past, &request.failure);
         }
         Ok(TxnResponse { header: self.namespace.header(self.at), succeeded: held, responses })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_disabled_branch_keeps_the_actions_that_need_rights() {
-        let write = put(PutRequest { key: "secret".into(), ..PutRequest::default() });
-        let skip = |otherwise| Action::If { conditions: Vec::new(), at_start: true, then: 0, otherwise };
-
-        let mut branch = vec![write.clone(), Action::Abort { reason: 2 }, Action::Abort { reason: 3 }];
-        assert_eq!(disable_if_aborting(&mut branch), Some(2));
-        assert_eq!(branch, [skip(3), write.clone(), skip(0), skip(0)]);
-
-        let mut branch = vec![write.clone()];
-        assert_eq!((disable_if_aborting(&mut branch), branch), (None, vec![write]));
     }
 }

@@ -5,15 +5,15 @@
 //! another key. The key therefore counts only while some other namespace has a `root` with a different one.
 
 use duet_gate::{Gate, Policy};
-use duet_proto::{Guest, Level, NamespaceName, PasswordHash, Proof, Requester, RightsTable, Who, audit::AuditEvent};
+use duet_proto::{Guest, NamespaceName, PasswordHash, Proof, Requester, RightsTable, Who, audit::AuditEvent};
 
 use crate::Caller;
 
 /// Returns the entry for a new user without a password, if its client is adding itself as `root`.
 #[must_use]
-pub fn tie(policy: &dyn Policy, user: &str, caller: &Caller) -> Option<PasswordHash> {
+pub fn tie(user: &str, caller: &Caller) -> Option<PasswordHash> {
     let is_itself = user == RightsTable::ROOT && caller.certified.as_deref() == Some(user);
-    caller.key.as_ref().filter(|_| is_itself && policy.level() >= Level::TIED_USERS).map(PasswordHash::of_key)
+    caller.key.as_ref().filter(|_| is_itself).map(PasswordHash::of_key)
 }
 
 /// Returns what a certificate with the name of a user proves in a namespace.

@@ -14,7 +14,7 @@ use axum::{
 };
 use bytes::Bytes;
 use duet_client::{
-    Admin, BatchResult, CallOptions, Consistency, Freshness, KeyRange, Level, Namespace, TraceParent, limits,
+    Admin, BatchResult, CallOptions, Consistency, Freshness, KeyRange, Namespace, TraceParent, limits,
 };
 use duet_proto::{
     Action, Op, Outcome, RequestOptions,
@@ -121,15 +121,15 @@ impl Call {
             headers
                 .extend(self.headers.get_all(session::HEADER).iter().map(|token| (session::HEADER, token.clone())));
         }
-        if let Some(node) = self.upgraded_node() {
+        if let Some(node) = self.node() {
             headers.insert(session::TIME, node.now_ms().into());
             headers.insert(proxies::NODE, node.id().0.into());
         }
     }
 
-    /// Returns the node if the cluster has feature level 5. Behind a load balancer, a client may use only what all nodes know.
-    pub(crate) fn upgraded_node(&self) -> Option<&dyn ServingNode> {
-        self.users.authenticator.node().filter(|node| node.level() >= Level::TAGGED)
+    /// Returns the node that serves the request, unless the API runs in a client.
+    pub(crate) fn node(&self) -> Option<&dyn ServingNode> {
+        self.users.authenticator.node()
     }
 
     /// Runs an operation in the namespace and the session of the request. A deferred write ends the handler, with the status 202.

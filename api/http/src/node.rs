@@ -1,15 +1,12 @@
 //! The node that serves the API, as far as the API needs it beside the clients of its users.
 
 use bytes::Bytes;
-use duet_client::{Level, NamespaceId, NamespaceName, NodeId};
+use duet_client::{NamespaceId, NamespaceName, NodeId};
 
 /// The facts that a node has in memory.
 pub trait ServingNode: Send + Sync {
     /// Returns the id of the node.
     fn id(&self) -> NodeId;
-
-    /// Returns the feature level of the cluster.
-    fn level(&self) -> Level;
 
     /// Returns the time of the cluster, in milliseconds since 1970.
     fn now_ms(&self) -> u64;

@@ -71,8 +71,8 @@ pub(crate) const PARAMETERS: &[(&str, Form, &str)] = &[
 /// The headers of all answers about data.
 pub(crate) const SESSION_HEADERS: &[(&str, &str)] = &[
     ("Duet-Session", "The writes that the client has made or seen. Send it with the next request."),
-    ("Duet-Time-Ms", "The time of the cluster, in milliseconds since 1970. From feature level 5 on."),
-    ("Duet-Node", "The id of the node. From feature level 5 on."),
+    ("Duet-Time-Ms", "The time of the cluster, in milliseconds since 1970."),
+    ("Duet-Node", "The id of the node."),
     ("Duet-Position", "In a strong namespace, the position for `Duet-Attempt`."),
     ("Duet-Age-Ms", "If a read may lack recent writes, its greatest age in milliseconds, or `unknown`."),
 ];

@@ -25,7 +25,7 @@ pub(crate) fn check_node(call: &Call) -> Result<(), Problem> {
     let Some(wanted) = call.header(&NODE)? else { return Ok(()) };
     let wanted: u32 =
         wanted.parse().map_err(|_| Problem::invalid("the header Duet-Node must be the id of a node"))?;
-    match call.upgraded_node().map(ServingNode::id) {
+    match call.node().map(ServingNode::id) {
         Some(id) if id.0 != wanted => {
             Err(Problem::passing("not_here", format!("this is node {id}, not node {wanted}")))
         }

@@ -28,8 +28,6 @@ pub(crate) struct Session {
     pub(crate) namespace: Namespace,
     /// The tokens of other namespaces. They return unchanged, so one cookie can serve several.
     foreign: Vec<String>,
-    /// Whether all nodes read the tokens of feature level 5.
-    is_upgraded: bool,
 }
 
 /// The contents of the header.
@@ -55,7 +53,7 @@ impl Session {
             Problem::invalid(format!("the text of the session (Duet-Session) {fault}; begin a new session"))
         })?;
 
-        let node = call.users.authenticator.node();
+        let node = call.node();
         if let Some(node) = node {
             let is_foreign =
                 |token: &mut SessionToken| node.name_of(token.namespace()).is_some_and(|name| name != *shared.name());
@@ -75,8 +73,7 @@ impl Session {
         for (write, before_ms) in unanswered {
             handle.note_unanswered(write, before_ms);
         }
-        let is_upgraded = node.is_none() || call.upgraded_node().is_some();
-        Ok(Session { namespace: handle.into(), foreign, is_upgraded })
+        Ok(Session { namespace: handle.into(), foreign })
     }
 
     /// Adds the session to an answer. After an error, it tells the next write of one that may still run. Returns `false` if
@@ -84,8 +81,7 @@ impl Session {
     pub(crate) fn add_to(&self, headers: &mut HeaderMap) -> bool {
         let handle = self.namespace.routing();
         let Some(position) = handle.position() else { return false };
-        let token = if self.is_upgraded { handle.session_token() } else { handle.released_session_token() };
-        let mut text = token.to_string();
+        let mut text = handle.session_token().to_string();
         text.extend(self.foreign.iter().map(|token| format!(",{token}")));
         headers.extend(text.try_into().map(|text| (HEADER, text)));
         headers.extend(idempotency::position_header(position));

@@ -3,8 +3,8 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use duet_client::{Client, ClientError, Items, Namespace, Scan};
-use duet_proto::{Element, Error, Item, KeyRange, Kind, Listed, NamespaceName, Stamp};
+use duet_client::{Client, Items, Namespace, Scan};
+use duet_proto::{Element, Item, KeyRange, Kind, Listed, NamespaceName, Stamp};
 use duet_report::text::{Text, escape};
 use serde::Serialize;
 
@@ -114,18 +114,10 @@ impl Listing {
             *plain = entry.map(|entry| Row::listed(Listed::Entry(entry), values));
         }
         if typed.is_none() {
-            *typed = next_item(&mut self.typed).await?.map(|item| Row::listed(Listed::Typed(item), values));
+            *typed = self.typed.next().await.transpose()?.map(|item| Row::listed(Listed::Typed(item), values));
         }
         let rows = [plain, typed].into_iter().filter(|row| row.is_some());
         Ok(rows.min_by_key(|row| row.as_ref().map(|row| row.key.0.clone())).and_then(Option::take))
-    }
-}
-
-/// Returns the next element. A cluster below the feature level of typed values has none.
-pub async fn next_item(items: &mut Items) -> Result<Option<Item>, ClientError> {
-    match items.next().await {
-        Some(Err(ClientError::Cluster(Error::NeedsUpgrade { .. }))) => Ok(None),
-        item => item.transpose(),
     }
 }
 

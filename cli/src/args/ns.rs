@@ -21,7 +21,7 @@ pub(crate) enum Ns {
         #[arg(long, conflicts_with = "members")]
         replicas: Option<u32>,
         /// Ids of the nodes that hold the replicas, separated by commas
-        #[arg(long = "nodes", alias = "members", value_delimiter = ',', value_name = "ID")]
+        #[arg(long = "nodes", value_delimiter = ',', value_name = "ID")]
         members: Vec<NodeId>,
         /// Number of replicas that sync a write before it is acknowledged, in eventual mode; auto
         /// waits for a second replica as long as one answers
@@ -90,7 +90,7 @@ pub(crate) enum Ns {
     /// Let the cluster place the replicas, or prefer a zone for the leader; without options, show these rules
     Place(super::Place),
     /// Choose the nodes for a namespace's replicas; the cluster no longer moves them by itself
-    #[command(name = "replicas", visible_aliases = ["members", "set-members"])]
+    #[command(name = "replicas")]
     Members {
         /// Name of the namespace
         name: NamespaceName,

@@ -113,8 +113,8 @@ async fn range(client: &Client, args: &Del, printer: Printer) -> Result<(), Fail
 /// Deletes the range itself, so that no late write brings a key back. Returns the number of keys that the list has missed.
 async fn delete_unseen(namespace: &Namespace, range: KeyRange) -> Result<u64, Failure> {
     match namespace.delete_range(range).await {
-        // The user may write only parts of the range, or the cluster cannot delete one.
-        Err(ClientError::Cluster(Error::Denied(_) | Error::NeedsUpgrade { .. })) => Ok(0),
+        // The user may write only parts of the range.
+        Err(ClientError::Cluster(Error::Denied(_))) => Ok(0),
         deleted => Ok(deleted?),
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use duet_cli_common::{
-    entries::{Row, next_item},
+    entries::Row,
     failure::Failure,
     output::{Printer, moment, span},
     reading::{aged, missing, tell_age},
@@ -42,7 +42,7 @@ pub(super) async fn run(client: &Client, args: &Get, printer: Printer) -> Result
         }
         None => {
             let mut items = namespace.items(KeyRange::key(key.clone()));
-            match next_item(&mut items).await? {
+            match items.next().await.transpose()? {
                 Some(item) if item.element.kind == Kind::Counter => Row::item(item),
                 Some(item) => {
                     return list(&namespace, item.element.kind, key, Some(item), items, u64::MAX, printer).await;
@@ -72,8 +72,12 @@ async fn details(namespace: &Namespace, key: Bytes, printer: Printer) -> Result<
             ("plain".into(), Some(entries[0].stamp), known, known.expiry.and_then(|expiry| expiry.deadline()))
         }
         _ => {
-            let item = next_item(&mut namespace.items(KeyRange::key(key.clone())).page(1))
-                .await?
+            let item = namespace
+                .items(KeyRange::key(key.clone()))
+                .page(1)
+                .next()
+                .await
+                .transpose()?
                 .ok_or_else(|| absent(namespace, &key))?;
             (item.element.kind.to_string(), None, Default::default(), item.deadline_ms)
         }

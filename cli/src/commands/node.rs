@@ -119,12 +119,9 @@ async fn await_drain(client: &Client, node: NodeId, printer: Printer) -> Result<
 
 async fn stoppable(client: &Client, node: NodeId, printer: Printer) -> Result<Exit, Failure> {
     // Other clients may not see all namespaces.
-    match client.whoami().await {
-        Ok(me) if me.certificate != Role::Admin => {
-            return Err(Error::Unauthorized { needed: Role::Admin, has: me.certificate }.into());
-        }
-        Err(error) if !error.needs_upgrade() => return Err(error.into()),
-        _ => {}
+    let has = client.whoami().await?.certificate;
+    if has != Role::Admin {
+        return Err(Error::Unauthorized { needed: Role::Admin, has }.into());
     }
     let verdict = collect::stoppable(client, node).await?;
     printer.answer(&verdict, || verdict.render())?;

@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use duet_cli_common::{
-    entries::next_item,
     failure::{Exit, Failure},
     output::{Printer, label, on_terminal, say, table},
     prompt::{accept, confirm},
@@ -404,7 +403,7 @@ async fn is_superseded(client: &Client, name: &NamespaceName, write: &LateWrite,
     let namespace = client.namespace(name.as_str()).ok().filter(|_| write.state == LateState::Brought)?;
     let look = async {
         let mut items = namespace.items(KeyRange::key(write.key.clone())).page(1);
-        if next_item(&mut items).await.ok()?.is_some() {
+        if items.next().await.transpose().ok()?.is_some() {
             return None;
         }
         let found = namespace.get(write.key.clone()).await.ok()?;

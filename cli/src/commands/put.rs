@@ -23,7 +23,6 @@ pub(super) async fn run(client: &Client, args: &Put, printer: Printer) -> Result
         }
         Some(ttl) => namespace.batch().put_for(key.clone(), value, ttl),
         None if args.deferring.defer => namespace.batch().put(key.clone(), value),
-        // The first release knows no batches.
         None => {
             let stamp = namespace.put(key.clone(), value).await?;
             return printer.answer(&Row::new(key, None, Some(stamp)), String::new);

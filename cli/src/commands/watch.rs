@@ -10,7 +10,7 @@ use duet_cli_common::{
     output::{Printer, say},
     signals::Stop,
 };
-use duet_client::{Cleared, Client, ClientError, ElementChange, Error, Event, KeyChange, KeyRange, WatchCursor};
+use duet_client::{Cleared, Client, ElementChange, Event, KeyChange, KeyRange, WatchCursor};
 use duet_report::text::{Text, escape};
 use serde::Serialize;
 
@@ -104,10 +104,7 @@ pub(super) async fn run(client: &Client, args: &Watch, printer: Printer) -> Resu
     if args.progress {
         watch = watch.with_progress();
     }
-    let mut changes = match watch.clone().with_types().start().await {
-        Err(ClientError::Cluster(Error::NeedsUpgrade { .. })) => watch.start().await?,
-        changes => changes?,
-    };
+    let mut changes = watch.with_types().start().await?;
     // A run that is stopped before the first event has a position, too.
     let mut kept = changes.cursor();
     if let (Some(file), Some(cursor)) = (&args.state, &kept) {

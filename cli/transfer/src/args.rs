@@ -215,7 +215,7 @@ pub struct RestoreSnapshot {
     #[arg(long)]
     pub replace: bool,
     /// Also replace users and roles that exist, which can bring back revoked permissions
-    #[arg(long = "replace-permissions", alias = "replace-rights")]
+    #[arg(long = "replace-permissions")]
     pub replace_rights: bool,
     /// Accept a snapshot from the future; the time of the cluster may jump there, so that keys expire early
     #[arg(long)]

@@ -117,9 +117,7 @@ pub async fn run(client: &Client, args: &Backup, printer: Printer) -> Result<(),
         )));
     }
     let all = Vec::from_iter(all.into_iter().filter(|info| !info.name.is_system() && info.phase != Phase::Deleting));
-    if let Some(error) =
-        client.admin().note_backup(all.len() as u64).await.err().filter(|error| !error.needs_upgrade())
-    {
+    if let Err(error) = client.admin().note_backup(all.len() as u64).await {
         say(format!("warning: the audit log may lack this backup, because {error}"));
     }
     let mut list = List { cluster: topology.cluster.clone(), namespaces: Vec::new(), default_quotas: Vec::new() };
@@ -194,10 +192,7 @@ async fn from_nodes<T>(
 
 /// Writes the table of rights, if this client sees all of it. Returns the part that it sees.
 async fn keep_rights(client: &Client, node: Option<NodeId>, path: &Path) -> Result<Vec<NamedRightsTable>, Failure> {
-    let me = match client.whoami().await {
-        Err(error) if error.needs_upgrade() => return Ok(Vec::new()),
-        me => me?,
-    };
+    let me = client.whoami().await?;
     let Response::Rights(mut tables) =
         client.admin().routing().run_repeatable(node, Admin::ShowRights { name: None }).await?.response
     else {
@@ -296,8 +291,6 @@ async fn setting<T: Default>(
     answer: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<T, Failure> {
     match answer.await {
-        // A cluster of this level has no such setting.
-        Err(error) if error.needs_upgrade() => Ok(T::default()),
         // Without a majority, or without the right to see the settings, the records matter more.
         Err(error) if args.local || error.is_denied() => {
             say(format!("{name}: the backup lacks the {what} ({error})"));

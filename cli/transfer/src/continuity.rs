@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use duet_cli_common::{connection::open, failure::Failure, output::say};
 use duet_client::{Client, ClientError, Namespace, SettingsChange};
 use duet_proto::{
-    Error, Level, Mode, NamespaceName, NodeId, Op, Outcome, Query, RightsChange, RightsTable, WayInBug, content,
+    Error, Mode, NamespaceName, NodeId, Op, Outcome, Query, RightsChange, RightsTable, WayInBug, content,
 };
 use duet_report::{past::nodes, text::escape};
 use duet_routing::Routed;
@@ -39,7 +39,7 @@ impl Access<'_> {
         let admin = client.admin();
         let name = self.name.map(NamespaceName::as_str);
         let whose = name.unwrap_or("the cluster");
-        let present = once_supported(async || admin.rights(name).await).await?;
+        let present = admin.rights(name).await?;
         let of = |name| present.iter().find(|part| part.namespace.as_ref() == name).map(|part| &part.realm);
         let own = of(self.name).filter(|table| table.revision > 0 && !is_new);
         let mut table = own.or(self.table).cloned().unwrap_or_default();
@@ -55,7 +55,7 @@ impl Access<'_> {
                 admin.set_closed(name, true).await?;
             }
         } else if table != RightsTable::default() {
-            once_supported(async || admin.change_rights(name, RightsChange::Replace(table.clone())).await).await?;
+            admin.change_rights(name, RightsChange::Replace(table.clone())).await?;
             let users: BTreeSet<_> = table.users.keys().map(|user| escape(user.as_bytes())).collect();
             if !users.is_empty() {
                 let users = Vec::from_iter(users).join(", ");
@@ -71,22 +71,6 @@ impl Access<'_> {
             ));
         }
         Ok(())
-    }
-}
-
-/// Returns whether the cluster has a feature level. Waits for a cluster that is on its way there, as a new one is.
-pub(super) async fn reaches(client: &Client, level: Level) -> Result<bool, ClientError> {
-    let deadline = Instant::now() + START_TIME;
-    loop {
-        let info = match client.upgrade().await {
-            Err(error) if error.needs_upgrade() => return Ok(false),
-            info => info?,
-        };
-        let is_old = info.nodes.iter().any(|node| node.build.as_ref().is_some_and(|it| it.newest < level));
-        if info.level >= level || info.held || is_old || Instant::now() >= deadline {
-            return Ok(info.level >= level);
-        }
-        sleep(PAUSE).await;
     }
 }
 
@@ -137,21 +121,10 @@ async fn wait_for_revision(client: &Client, name: &NamespaceName, first: u64) ->
     Ok(())
 }
 
-/// Makes a request that a new cluster does not support in its first seconds.
-pub(super) async fn once_supported<T>(change: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, ClientError> {
-    let deadline = Instant::now() + START_TIME;
-    loop {
-        match change().await {
-            Err(error) if error.needs_upgrade() && Instant::now() < deadline => sleep(PAUSE).await,
-            changed => return changed,
-        }
-    }
-}
-
 /// Lets a restored namespace accept deferred writes, as it did when it was saved.
 pub(crate) async fn accept_deferred(client: &Client, name: &NamespaceName) -> Result<(), Failure> {
     let change = SettingsChange::default().deferred(true);
-    match once_supported(async || client.admin().change_settings(name.as_str(), change.clone()).await).await {
+    match client.admin().change_settings(name.as_str(), change).await {
         Ok(_) => Ok(()),
         Err(error) => {
             Err(Failure::from(error).context(format!("{name} is restored, but accepts no deferred writes")))
@@ -162,8 +135,7 @@ pub(crate) async fn accept_deferred(client: &Client, name: &NamespaceName) -> Re
 /// Protects a restored namespace, as it was when it was saved.
 pub(crate) async fn protect(client: &Client, name: &NamespaceName) -> Result<(), Failure> {
     let change = SettingsChange::default().protected(true);
-    let protected =
-        once_supported(async || client.admin().change_settings(name.as_str(), change.clone()).await).await;
+    let protected = client.admin().change_settings(name.as_str(), change).await;
     protected
         .map(drop)
         .map_err(|error| Failure::from(error).context(format!("{name} is restored, but not protected")))

@@ -111,7 +111,6 @@ async fn find(
     name: &NamespaceName,
     local: bool,
 ) -> Result<(NamespaceInfo, Option<NodeId>), Failure> {
-    let mut cannot_switch = false;
     if !local {
         match LateWrites::ask_all(client, name).await {
             Ok((node, late)) => return Ok((late.namespace, Some(node))),
@@ -119,13 +118,12 @@ async fn find(
             Err(ClientError::Cluster(error @ (Error::Denied(_) | Error::NamespaceNotFound { .. }))) => {
                 return Err(error.into());
             }
-            // A cluster of this level cannot switch, so each node knows the mode.
-            Err(error) => cannot_switch = error.needs_upgrade(),
+            Err(_) => {}
         }
     }
     let topology = client.topology().await?;
     if let Some(info) = topology.namespaces.iter().find(|info| info.name == *name) {
-        return Ok((info.clone(), cannot_switch.then_some(topology.me)));
+        return Ok((info.clone(), None));
     }
     // The catalog tells a missing permission from a missing namespace.
     Ok((client.admin().namespace(name.as_str()).await?, None))

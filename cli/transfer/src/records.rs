@@ -9,12 +9,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use duet_cli_common::{
-    entries::{Row, crossing, next_item},
+    entries::{Row, crossing},
     failure::Failure,
 };
-use duet_client::{
-    ActionResult, ClientError, Crossed, Element, Epoch, Error, Item, Items, KeyRange, Namespace, ScanLimit, limits,
-};
+use duet_client::{ActionResult, Crossed, Element, Epoch, Item, Items, KeyRange, Namespace, limits};
 use duet_proto::{Action, Answer, LeaseId, Meta, Op, Outcome};
 use duet_routing::Routed;
 use serde::{Deserialize, Serialize};
@@ -90,8 +88,6 @@ pub(super) struct Records {
     items: Option<Items>,
     /// The epoch and the last key of the last page.
     before: Option<(Epoch, Bytes)>,
-    /// Whether the cluster knows the ends of values.
-    ends: bool,
     /// What the user must know of the records that follow.
     notice: Option<String>,
     /// The number of values that were left out because they have a lease.
@@ -115,7 +111,6 @@ impl Records {
             namespace,
             page: VecDeque::new(),
             before: None,
-            ends: true,
             notice: None,
             leased: 0,
         }
@@ -136,7 +131,7 @@ impl Records {
     async fn next_element(&mut self) -> Result<Option<Record>, Failure> {
         let all = || self.element.iter().fold(self.namespace.items(self.range.clone()), Items::after);
         let items = self.items.get_or_insert_with(all);
-        let Some(Item { element, value, deadline_ms, .. }) = next_item(items).await? else { return Ok(None) };
+        let Some(Item { element, value, deadline_ms, .. }) = items.next().await.transpose()? else { return Ok(None) };
         Ok(Some(Record::new(Name::Element(element), value).expiring(deadline_ms, items.routing())))
     }
 
@@ -145,22 +140,10 @@ impl Records {
         self.notice.take()
     }
 
-    /// Fetches a page, or finds out how to fetch it instead.
+    /// Fetches a page.
     async fn fetch(&mut self, range: KeyRange) -> Result<(), Failure> {
-        let op = if self.ends {
-            let read = Action::Read { range: range.clone(), limit: limits::SCAN_ENTRIES, keys_only: self.keys_only };
-            Op::Batch { actions: vec![read] }
-        } else {
-            Op::Scan { range: range.clone(), limit: ScanLimit::default(), cursor: None }
-        };
-        let Answer { outcome, meta } = match self.namespace.routing().run(op).await {
-            Err(ClientError::Cluster(Error::NeedsUpgrade { .. })) if self.ends => {
-                // No value has an end yet.
-                self.ends = false;
-                return Ok(());
-            }
-            answer => answer?,
-        };
+        let read = Action::Read { range: range.clone(), limit: limits::SCAN_ENTRIES, keys_only: self.keys_only };
+        let Answer { outcome, meta } = self.namespace.routing().run(Op::Batch { actions: vec![read] }).await?;
         let (entries, attributes, more) = match outcome {
             Outcome::Batch(result) => match result.results.into_iter().next() {
                 Some(ActionResult::Read { entries, attributes, more, .. }) => {
@@ -169,7 +152,6 @@ impl Records {
                 }
                 _ => Default::default(),
             },
-            Outcome::Page { entries, next } => (entries, Vec::new(), next.map(|next| next.last)),
             _ => Default::default(),
         };
         let last = more.clone().or_else(|| entries.last().map(|entry| entry.key.clone()));

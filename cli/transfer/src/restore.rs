@@ -9,14 +9,12 @@ use duet_cli_common::{
     prompt::confirm,
 };
 use duet_client::{Client, ClientError, DefaultQuota, NewNamespace};
-use duet_proto::{Class, Error, Level, NamedRightsTable, NamespaceName, NamespacePolicy, Quota, Retention, Role};
+use duet_proto::{Class, Error, NamedRightsTable, NamespaceName, NamespacePolicy, Quota, Role};
 use tokio::time::sleep;
 
 use super::{
     backup::{BackedUpNamespace, LIST, List, RIGHTS, file_of, is_closed},
-    continuity::{
-        Access, START_TIME, accept_deferred, can_fix_replicas, continue_revisions, once_supported, protect, reaches,
-    },
+    continuity::{Access, START_TIME, accept_deferred, can_fix_replicas, continue_revisions, protect},
     import::{Trust, import_file, may_replace},
 };
 use crate::args::{Import, ImportFormat, Restore};
@@ -47,10 +45,9 @@ pub async fn run(client: &Client, args: &Restore, printer: Printer) -> Result<()
         say(format!("warning: {doubt}"));
     }
     let tables = read_rights(&args.dir)?;
-    let has_safeguards =
-        reaches(client, Level::SAFEGUARDS).await? && client.whoami().await?.certificate == Role::Admin;
+    let has_safeguards = client.whoami().await?.certificate == Role::Admin;
     if !has_safeguards {
-        say("warning: without feature level 4 and the role admin, clients see a part of the records, \
+        say("warning: without the role admin, clients see a part of the records, \
              and revisions may fall");
     }
     let restorer = Restorer { client, args, tables, has_safeguards };
@@ -100,10 +97,10 @@ async fn set_terms(client: &Client, name: &NamespaceName, terms: NamespacePolicy
     let none = NamespacePolicy::default();
     let present = admin.terms(name).await?;
     if present.recording == none.recording {
-        once_supported(async || admin.set_recording(name, terms.recording).await).await?;
+        admin.set_recording(name, terms.recording).await?;
     }
     if present.quota == none.quota {
-        once_supported(async || admin.set_quota(name, terms.quota).await).await?;
+        admin.set_quota(name, terms.quota).await?;
     }
     Ok(())
 }
@@ -148,7 +145,7 @@ impl Restorer<'_> {
         if let Some(history) = kept.history.filter(|_| is_empty)
             && (is_created || admin.history(name.as_str()).await.is_ok_and(|history| history.is_none()))
         {
-            set_history(client, name, history).await?;
+            client.admin().set_history(name.as_str(), Some(history)).await?;
         }
         if self.has_safeguards && is_empty {
             continue_revisions(client, name, kept.revision.unwrap_or(0)).await?;
@@ -285,15 +282,4 @@ async fn create(client: &Client, kept: &BackedUpNamespace) -> Result<(), ClientE
         }
         created => created.map(drop),
     }
-}
-
-/// Lets a namespace keep earlier values.
-async fn set_history(client: &Client, name: &NamespaceName, history: Retention) -> Result<(), Failure> {
-    match once_supported(async || client.admin().set_history(name.as_str(), Some(history)).await).await {
-        Err(error) if error.needs_upgrade() => {
-            say(format!("{name} does not keep its history, unlike before: {error}"))
-        }
-        set => drop(set?),
-    }
-    Ok(())
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use duet_client::{Admin, Client, ClientError};
-use duet_proto::{Admin as AdminRequest, Epoch, Mode, NamespaceInfo, NamespaceName, NodeId, Response, SwitchInfo};
+use duet_proto::{Admin as AdminRequest, Mode, NamespaceInfo, NamespaceName, NodeId, Response, SwitchInfo};
 use duet_report::past::nodes;
 use duet_routing::Routed;
 
@@ -14,9 +14,6 @@ use crate::{
     completeness::may_lack_writes,
     snapshot::{first_answer, unexpected},
 };
-
-/// Nodes of 0.3.0 show the switches of an open namespace only to a client with a grant for it.
-const NEEDS_GRANT: &str = "the check needs a grant for the namespace, or newer nodes";
 
 /// The late writes that a namespace waits for.
 pub(crate) struct LateWrites {
@@ -44,10 +41,6 @@ impl LateWrites {
 
         let holders = match ask(AdminRequest::ListLateHolders { name: name.clone() }).await {
             Ok(Response::LateHolders(holders)) => holders,
-            // Older nodes do not know how many copies the writes had.
-            Err(error) if error.needs_upgrade() => {
-                Vec::from_iter(BTreeSet::from_iter(owed.into_iter().map(|(node, _)| node)))
-            }
             other => return Err(other.err().unwrap_or_else(unexpected)),
         };
         Ok(LateWrites { namespace, holders })
@@ -111,17 +104,7 @@ impl<'a> LateWritesCheck<'a> {
             Ok(before) => admin.switch(name.as_str()).await.map(|after| holders(before, &after, info.copies)),
             Err(error) => Err(error),
         };
-        match holders {
-            Ok(holders) => Ok(missing_late_writes(name, &holders)),
-            // A cluster of this level cannot switch.
-            Err(error) if error.needs_upgrade() => Ok(None),
-            Err(error) if error.is_denied() => {
-                let all = admin.namespaces().await?;
-                let has_never_switched = all.iter().any(|now| now.id == info.id && now.epoch == Epoch::FIRST);
-                Ok((!has_never_switched).then(|| format!("{name} may lack late writes; {NEEDS_GRANT}")))
-            }
-            Err(error) => Err(error),
-        }
+        Ok(missing_late_writes(name, &holders?))
     }
 }
 

@@ -160,16 +160,8 @@ async function queue(transport, path, { name, value, lease, waitEnds }, limits) 
   const request = { method: "POST", path: `${path}/locks/`, query, body: value, wait };
   const holder = await transport.json({ ...request, repeat: "always", ...limits, deadline });
 
-  // A node of 0.3.0 names neither the key nor its version.
-  const key = holder.key ? data(holder.key) : Uint8Array.from([...bytes(name), ...bytes(`/${lease.id}`)]);
-  let { version } = holder;
-  if (!version) {
-    const entry = await readPlace(transport, path, key, limits);
-    if (entry?.lease === lease.id) version = entry.version;
-  }
-
-  if (!version || lease.lost) throw placeLost();
-  return { token: BigInt(holder.token), key, version };
+  if (lease.lost) throw placeLost();
+  return { token: BigInt(holder.token), key: data(holder.key), version: holder.version };
 }
 
 /**

@@ -9,7 +9,7 @@ import { backoff } from "./waiting.js";
 
 /** @typedef {{ node: number, id: string }} Target The index of an address, and the id of a node behind it. */
 
-/** Every node refuses this id, and tells its own. A node of 0.3.0 ignores it. */
+/** Every node refuses this id, and tells its own. */
 const NO_ID = "0";
 /** The answers of other nodes after which a node seems to be away. */
 const MISSES = 8;

@@ -120,7 +120,6 @@ export class Requests {
     return {
       method,
       path: `${this.session.path}/${route}`,
-      // An older node would refuse a flag that it does not know, even a false one.
       query: Object.fromEntries(Object.entries(parameters).filter(([, value]) => value !== false)),
       headers: { "if-match": ifVersion && `"${ifVersion}"`, "if-none-match": ifAbsent && "*" },
       session: this.session,

@@ -42,8 +42,7 @@ fn judge(
     let mut costs = describe(history.clone().unwrap_or_default(), leases.clone().unwrap_or_default(), &known_clients);
 
     for (error, question) in [(history.err(), "a history is lost"), (leases.err(), "leases and locks end")] {
-        // A cluster that lacks a feature cannot lose it.
-        if let Some(error) = error.filter(|error| !error.needs_upgrade()) {
+        if let Some(error) = error {
             costs.push(format!("it is not known whether {question}: {error}"));
         }
     }

@@ -66,7 +66,7 @@ pub struct Report {
     pub conflicts: BTreeMap<String, u64>,
     /// The deferred writes of each namespace that accepts or lists some.
     pub deferred: BTreeMap<String, DeferredCounts>,
-    /// The cluster's feature level; `None` if all nodes are of the first release, which has none.
+    /// The cluster's feature level; `None` if no node has reported it.
     pub upgrade: Option<Plan>,
     /// The quotas and the use of the namespaces that have any.
     #[serde(skip)]
@@ -89,7 +89,7 @@ pub struct NodeRow {
     pub reachable: bool,
     pub error: Option<String>,
     pub version: Option<String>,
-    /// The version and commit of its build, as the catalog knows it; `None` for the first release.
+    /// The version and commit of its build, as the catalog knows it; `None` until the node has reported it.
     pub build: Option<String>,
     pub boot: Option<u64>,
     pub uptime_ms: Option<u64>,

@@ -18,8 +18,7 @@ pub struct Plan {
     pub nodes: Vec<Node>,
 }
 
-/// A node and its build. Optional fields are `None` for the first release, which does not report
-/// them.
+/// A node and its build. Optional fields are `None` until the node has reported its build.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Node {
     pub node: NodeId,
@@ -71,11 +70,11 @@ impl Plan {
     }
 
     pub fn render(&self) -> String {
-        let known = |text: &Option<String>| text.clone().unwrap_or_else(|| "first release".into());
+        let known = |text: &Option<String>| text.clone().unwrap_or_else(|| "not reported".into());
         let rows = self.nodes.iter().map(|node| {
             let levels = match (node.oldest, node.newest) {
                 (Some(oldest), Some(newest)) => format!("{oldest} to {newest}"),
-                _ => Level::FIRST.to_string(),
+                _ => "–".into(),
             };
             let note = node.blocks.as_ref().map_or_else(String::new, |why| format!("✗ {why}"));
             vec![node.node.to_string(), known(&node.version), levels, note]
@@ -96,8 +95,8 @@ mod tests {
             build: Some(Build { newest: Level(newest), ..Build::new("0.2.0") }),
             blocks: blocks.map(Into::into),
         };
-        let nodes = vec![node(1, 2, None), node(2, if blocks.is_some() { 1 } else { 2 }, blocks)];
-        Plan::new(UpgradeInfo { level: Level(1), raising: None, held, nodes })
+        let nodes = vec![node(1, 6, None), node(2, if blocks.is_some() { 5 } else { 6 }, blocks)];
+        Plan::new(UpgradeInfo { level: Level(5), raising: None, held, nodes })
     }
 
     #[test]
@@ -114,12 +113,12 @@ mod tests {
     #[test]
     fn a_plan_names_what_it_waits_for() {
         let waits = plan(false, Some("it runs an old build"));
-        assert_eq!(waits.line(), "feature level 1: 2 has to wait for node 2: it runs an old build");
+        assert_eq!(waits.line(), "feature level 5: 6 has to wait for node 2: it runs an old build");
         assert!(waits.is_final() && waits.render().contains("✗ it runs an old build"), "{}", waits.render());
         assert!(!plan(false, None).is_final());
-        assert_eq!(plan(true, None).line(), "feature level 1: held; duet upgrade --raise lets it rise to 2");
+        assert_eq!(plan(true, None).line(), "feature level 5: held; duet upgrade --raise lets it rise to 6");
         let mut top = plan(false, None);
         top.next = None;
-        assert_eq!(top.line(), "feature level 1: the highest that any node supports");
+        assert_eq!(top.line(), "feature level 5: the highest that any node supports");
     }
 }

@@ -29,7 +29,6 @@ use tokio::{
 use crate::{
     ClientError, LocalNode, Options, Precondition,
     pool::Pool,
-    released,
     retry::{backoff, short_pause},
     room,
     run::{NodeAnswer, RequestPolicy, RequestRun},
@@ -228,10 +227,7 @@ impl Cluster {
     /// # Errors
     /// [`ClientError`].
     pub async fn report(&self, node: NodeId) -> Result<NodeReport, ClientError> {
-        match self.ask_for(node, Query::Report.into(), content!(Report)).await {
-            Err(error) if released::is_cause_of(&error) => Box::pin(released::report(self, node)).await,
-            answer => answer.map(|report| *report),
-        }
+        self.ask_for(node, Query::Report.into(), content!(Report)).await.map(|report| *report)
     }
 
     /// Sends a request to a node, once and unchanged. The caller must limit the wait.
@@ -417,7 +413,7 @@ impl Cluster {
             NodeAnswer { response: Response::Topology(topology), from } => (Arc::new(topology), from.node),
             other => return Err(other.unexpected()),
         };
-        // Earlier releases know no zones. The client then has no preference.
+        // Without an answer about the zones, the client has no preference.
         let briefly = RequestPolicy {
             favourite: Some(from),
             deadline: policy.deadline.min(deadline(TOPOLOGY_TIMEOUT)),

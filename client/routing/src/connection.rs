@@ -90,17 +90,10 @@ impl PendingRequests {
         f(&mut self.0.lock())
     }
 
-    /// Answers a request in the place of the node.
-    fn refuse(&self, id: u64, error: Error) {
-        if let Some(answer) = self.with(|state| state.waiting.remove(&id)) {
-            answer.send(Ok(Response::Error(error))).ok();
-        }
-    }
-
     /// Gives an answer to its request, if that still waits. Returns `false` if the answer does not
     /// say to which request it belongs.
-    fn hand_out(&self, version: u32, body: &[u8]) -> bool {
-        let (id, response) = match wire::decode_response(version, body) {
+    fn hand_out(&self, body: &[u8]) -> bool {
+        let (id, response) = match wire::decode_response(body) {
             Ok(decoded) => decoded,
             Err(error) => match frame::id_of(body) {
                 Some(id) => (id, Response::Error(unreadable(&error))),
@@ -168,7 +161,7 @@ impl NodeConnection {
     pub(crate) fn start(connection: Connection, node: NodeId, address: Arc<str>) -> NodeConnection {
         let pending: Arc<PendingRequests> = Arc::default();
         match connection.incoming() {
-            Some(incoming) => drop(tokio::spawn(receive(incoming, connection.version(), EndGuard(pending.clone())))),
+            Some(incoming) => drop(tokio::spawn(receive(incoming, EndGuard(pending.clone())))),
             None => pending.with(|state| state.ended = true),
         }
         NodeConnection::new(Link::Remote(connection), pending, node, address)
@@ -213,14 +206,7 @@ impl NodeConnection {
         })?;
         let pending = |departure| PendingRequest::Remote { id, pending: self.pending.clone(), departure, reply };
 
-        let body = match wire::encode_request(connection.version(), id, timeout_ms, request) {
-            Ok(body) => body,
-            Err(too_old) => {
-                self.pending.refuse(id, too_old);
-                return Ok(pending(None));
-            }
-        };
-        match connection.send_into(room, body) {
+        match connection.send_into(room, wire::encode_request(id, timeout_ms, request)) {
             Ok(departure) => Ok(pending(Some(departure))),
             Err(error) => {
                 drop(pending(None));
@@ -229,9 +215,9 @@ impl NodeConnection {
         }
     }
 
-    /// Returns a time before the stamp that the node would give a write now, if it is known.
-    pub(crate) fn before_stamps(&self, data: &DataRequest, after: Hlc) -> Option<Hlc> {
-        Some(Hlc::from_millis(self.stamping_ms()?).max(after).max(seen(data)))
+    /// Returns a time before the stamp that the node would give a write now.
+    pub(crate) fn before_stamps(&self, data: &DataRequest, after: Hlc) -> Hlc {
+        Hlc::from_millis(self.stamping_ms()).max(after).max(seen(data))
     }
 
     /// Sets the stamp window of an eventual write. The node must stamp it within the given window, and soon: the returned limit
@@ -243,10 +229,7 @@ impl NodeConnection {
         StampWindow { after, before, since }: StampWindow,
     ) -> StampLimit {
         let now = Instant::now();
-        let Some(node_ms) = self.stamping_ms() else {
-            // A node of the first release knows no limit and stamps the write whenever it arrives.
-            return StampLimit { before: Hlc::ZERO, passes: now + Duration::from_millis(STAMP_TIMEOUT_MS) };
-        };
+        let node_ms = self.stamping_ms();
 
         // Large values get more time: one millisecond for each kilobyte, as on a slow network.
         // After the timeout of the request, the node does not begin it any more.
@@ -255,7 +238,7 @@ impl NodeConnection {
         let timeout_ms = timeout_ms + 2 * self.rtt().as_millis() as u64 + 1;
         let before = Hlc::from_millis(node_ms.max(after.max(seen(data)).millis()) + timeout_ms).min(before);
 
-        data.options.stamp_window = StampWindow { after, before, since: since.filter(|_| self.has_version_3()) };
+        data.options.stamp_window = StampWindow { after, before, since };
         StampLimit { before, passes: now + Duration::from_millis(timeout_ms) }
     }
 
@@ -270,23 +253,18 @@ impl NodeConnection {
         self.clock.lock()
     }
 
-    /// Returns the time with which the node would stamp a write now, if it is known.
-    pub(crate) fn stamping_ms(&self) -> Option<u64> {
+    /// Returns the time with which the node would stamp a write now.
+    pub(crate) fn stamping_ms(&self) -> u64 {
         let reported = self.clock().reported;
-        reported.map(|(then_ms, then)| then_ms + then.elapsed().as_millis() as u64).or_else(|| self.node_ms())
+        reported.map_or_else(|| self.node_ms(), |(then_ms, then)| then_ms + then.elapsed().as_millis() as u64)
     }
 
-    /// Returns the time of the node's clock, if the node has told it.
-    pub(crate) fn node_ms(&self) -> Option<u64> {
+    /// Returns the time of the node's clock.
+    pub(crate) fn node_ms(&self) -> u64 {
         match &self.link {
             Link::Remote(connection) => connection.node_ms(),
-            Link::Local(node) => Some(node.now_ms()),
+            Link::Local(node) => node.now_ms(),
         }
-    }
-
-    /// Returns whether the node knows repeated writes, and compares the ids of namespaces.
-    pub(crate) fn has_version_3(&self) -> bool {
-        if let Link::Remote(connection) = &self.link { connection.version() >= 3 } else { true }
     }
 
     fn rtt(&self) -> Duration {
@@ -351,10 +329,10 @@ impl Drop for EndGuard {
 }
 
 /// Hands out answers until the connection ends.
-async fn receive(mut incoming: mpsc::Receiver<Bytes>, version: u32, pending: EndGuard) {
+async fn receive(mut incoming: mpsc::Receiver<Bytes>, pending: EndGuard) {
     let mut bodies = Vec::with_capacity(ANSWER_BATCH);
     while incoming.recv_many(&mut bodies, ANSWER_BATCH).await > 0 {
-        if !bodies.drain(..).all(|body| pending.0.hand_out(version, &body)) {
+        if !bodies.drain(..).all(|body| pending.0.hand_out(&body)) {
             break;
         }
     }

@@ -304,7 +304,7 @@ fn learn(
     let Some(request) = run.data_request() else { return };
     let Answer { outcome, meta } = answer;
 
-    // Earlier releases do not tell the age.
+    // A member tells the age only if the request asks for a freshness.
     let is_local = meta.token.is_some() || request.consistency == Consistency::Local;
     let may_be_old = is_local && !run.policy.write && request.options.freshness == Freshness::Default;
     if may_be_old && meta.age == Age::Current {
@@ -344,10 +344,8 @@ fn is_plain_read(request: &DataRequest) -> bool {
 fn forget_seen_writes(namespace: &NamespaceHandle, from: &NodeConnection, answer: &Answer) {
     let (Mode::Eventual, Age::AtMost(age)) = (answer.meta.mode, answer.meta.age) else { return };
     namespace.state.with(|state| {
-        if !state.unsettled.unseen.is_empty()
-            && let Some(now_ms) = from.stamping_ms()
-        {
-            let complete = Duration::from_millis(now_ms).saturating_sub(age).saturating_sub(MEMORY);
+        if !state.unsettled.unseen.is_empty() {
+            let complete = Duration::from_millis(from.stamping_ms()).saturating_sub(age).saturating_sub(MEMORY);
             state.saw_writes_before(Hlc::from_millis(complete.as_millis() as u64));
         }
     });
@@ -367,11 +365,8 @@ async fn learn_position(cluster: &Cluster, run: &RequestRun<'_>, floor: u64) {
     let Some(namespace) = run.policy.namespace else { return };
     let Some(refused) = run.data_request() else { return };
 
-    // The client may have permissions for its own keys only. An empty batch needs none, but older nodes lack it.
-    let op = match refused.op.version() {
-        1 => Op::Get { key: refused.op.keys().next().cloned().unwrap_or_else(|| "-".into()) },
-        _ => Op::Batch { actions: Vec::new() },
-    };
+    // The client may have permissions for its own keys only. An empty batch needs none.
+    let op = Op::Batch { actions: Vec::new() };
     let mut probe = DataRequest { consistency: Consistency::Local, ..DataRequest::new(namespace.name.clone(), op) };
     let plan = RequestPlan::new(namespace, None, false, &mut probe);
     let policy = RequestPolicy { write: false, ..run.policy };

@@ -33,11 +33,7 @@ pub(crate) async fn run(namespace: &NamespaceHandle, op: Op) -> Result<Answer, C
     // The node of a gateway cannot tell another one who the client is.
     let node = namespace.state.with(|state| state.without_quorum).filter(|_| namespace.cluster.local.is_none());
     let Some(node) = node else { return Err(refusal) };
-    match run_on(namespace, node, op).await {
-        // The node has an earlier release.
-        Err(error) if error.needs_upgrade() => Err(refusal),
-        result => result,
-    }
+    run_on(namespace, node, op).await
 }
 
 /// Returns the node whose outbox the next write or read must see: that of a gateway, or the one that has deferred the last write.

@@ -13,7 +13,7 @@ use crate::{
     CallOptions, ClientError, Cluster, NodeAnswer, Precondition, SessionToken, data, deadline, deferring,
     run::RequestPolicy,
     state::SharedNamespace,
-    unseen::{UnseenWrite, UnseenWrites},
+    unseen::UnseenWrite,
     unsettled::{MEMORY, UnsettledLimit},
 };
 
@@ -256,12 +256,6 @@ impl NamespaceHandle {
                 unseen: state.unsettled.unseen.for_text(),
             })
         })
-    }
-
-    /// Returns the part of it that nodes of release 0.3 can read.
-    #[must_use]
-    pub fn released_session_token(&self) -> SessionToken {
-        SessionToken { unseen: UnseenWrites::default(), ..self.session_token() }
     }
 
     /// Continues another session of the same namespace.

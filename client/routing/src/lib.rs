@@ -31,7 +31,6 @@ mod past;
 mod plan;
 mod pool;
 mod quorum_search;
-mod released;
 mod renewal;
 mod retry;
 mod room;

@@ -29,7 +29,7 @@ pub trait LocalNode: fmt::Debug + Send + Sync + 'static {
     /// Returns the term of a namespace: a number that rises with each leader.
     fn term(&self, name: &NamespaceName) -> LocalTerm {
         let _ = name;
-        LocalTerm::Untold
+        LocalTerm::Elsewhere
     }
 
     /// Returns `false` if the node has a strong replica of a namespace that has no contact with a leader.

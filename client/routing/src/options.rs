@@ -118,10 +118,10 @@ pub struct CallOptions {
     /// The only node that may answer. With [`Consistency::Local`], it answers with its own data.
     /// Default: any member.
     pub node: Option<NodeId>,
-    /// How fresh reads must be. Any other level than the default overrides `consistency`, and needs feature level 4.
+    /// How fresh reads must be. Any other level than the default overrides `consistency`.
     pub freshness: Freshness,
     /// The members that must sync an eventual write before its answer, if the namespace asks for fewer. A strong write
-    /// always waits for a majority. Needs feature level 4. Default: 0.
+    /// always waits for a majority. Default: 0.
     pub copies: u32,
 }
 

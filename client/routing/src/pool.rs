@@ -144,10 +144,10 @@ impl Pool {
         })
     }
 
-    /// Returns the times that the connected nodes have told, in order. Nodes of the first release tell none.
+    /// Returns the times that the connected nodes have told, in order.
     pub(crate) fn times_ms(&self) -> Vec<u64> {
         let told = |state: &TargetState| match &state.connection {
-            ConnectionState::Ready(connection) => connection.node_ms(),
+            ConnectionState::Ready(connection) => Some(connection.node_ms()),
             _ => None,
         };
         let mut times: Vec<u64> = self.with(|targets| targets.values().filter_map(told).collect());

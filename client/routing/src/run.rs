@@ -444,7 +444,7 @@ impl<'a> RequestRun<'a> {
         }
         if self.stamp_before < Hlc::MAX
             && !self.is_uncertain()
-            && let Some(late) = connection.stamping_ms().and_then(|now_ms| self.too_late(now_ms))
+            && let Some(late) = self.too_late(connection.stamping_ms())
         {
             return Some(Err(late));
         }
@@ -490,7 +490,7 @@ impl<'a> RequestRun<'a> {
         if let Some(id) = self.policy.precondition.id
             && let Some(options) = self.request.options_mut()
         {
-            options.namespace_id = connection.has_version_3().then_some(id);
+            options.namespace_id = Some(id);
         }
         if self.is_uncertain()
             && let Some(options) = self.request.options_mut().filter(|options| options.defer == Defer::Allowed)
@@ -504,7 +504,7 @@ impl<'a> RequestRun<'a> {
 
         // Other writes never have a second copy.
         if self.policy.repeatable && since.is_none() {
-            self.first_copy = connection.before_stamps(data, self.stamp_after);
+            self.first_copy = Some(connection.before_stamps(data, self.stamp_after));
         }
         let limit = connection.limit_stamp(
             data,

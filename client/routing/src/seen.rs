@@ -23,10 +23,11 @@
 
 use std::collections::BTreeMap;
 
-use duet_proto::{
-    Epoch, Meta, Token,
-    wire::released::{add_types_mark, take_types_mark},
-};
+use duet_proto::{Epoch, Hlc, Meta, NodeId, Token};
+
+/// In the text of a session, a token that has seen this node says that the session uses counters, sets or maps. No real node
+/// has this id. Users keep such texts, so the form stays.
+const TYPES_MARK: NodeId = NodeId(0);
 
 /// One token for each epoch, until an answer of a later epoch covers it.
 #[derive(Debug, Default)]
@@ -53,12 +54,12 @@ impl SeenTokens {
         self.0.values_mut().for_each(|seen| seen.uses_types = true);
     }
 
-    /// Returns the tokens for another session, in the form that every release reads.
+    /// Returns the tokens for another session.
     pub(crate) fn export(&self) -> Vec<Token> {
         let exported = |seen: &SeenEpoch| {
             let mut token = seen.token.clone();
             if seen.uses_types {
-                add_types_mark(&mut token);
+                token.seen.insert(0, (TYPES_MARK, Hlc(1)));
             }
             token
         };
@@ -68,7 +69,7 @@ impl SeenTokens {
     /// Adds a token that another session has exported.
     pub(crate) fn import(&mut self, token: &Token) {
         let seen = self.join(token);
-        seen.uses_types |= take_types_mark(&mut seen.token);
+        seen.uses_types |= seen.token.seen.extract_if(.., |(node, _)| *node == TYPES_MARK).count() > 0;
     }
 
     /// Learns from the answer to a request that showed `shown`. A strong answer has no token, but it covers the tokens
@@ -104,7 +105,6 @@ impl SeenTokens {
 
 #[cfg(test)]
 mod tests {
-    use duet_proto::{Hlc, NodeId};
     use proptest::prelude::*;
 
     use super::*;
@@ -127,7 +127,7 @@ mod tests {
         let plain = token(1, &[(1, 5)]);
         let mut first = SeenTokens::default();
         first.answered(&[], &Meta { token: Some(plain.clone()), used_types: true, ..Meta::default() });
-        assert_eq!(first.export(), [token(1, &[(0, 1), (1, 5)])], "as 0.3.0 exports it");
+        assert_eq!(first.export(), [token(1, &[(0, 1), (1, 5)])]);
 
         let mut second = SeenTokens::default();
         second.import(&first.export()[0]);

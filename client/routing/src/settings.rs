@@ -1,22 +1,18 @@
-//! Reads and patches settings, on nodes of every release.
+//! Reads and patches settings.
 
 use duet_proto::{
-    Admin, DefaultQuota, NamespaceName, NamespaceSettings, Pattern, Response, SettingsPatch, WayInBug, content,
+    Admin, DefaultQuota, NamespaceName, NamespaceSettings, Pattern, Response, SettingGroup, SettingsPatch, WayInBug,
+    content,
 };
 
-use crate::{AdminHandle, ClientError, NodeAnswer, released};
+use crate::{AdminHandle, ClientError, NodeAnswer};
 
 /// Returns the settings of a namespace.
 ///
 /// # Errors
 /// [`ClientError`].
 pub async fn read(admin: &AdminHandle, name: &NamespaceName) -> Result<NamespaceSettings, ClientError> {
-    match admin.run(Admin::ShowSettings { name: name.clone() }).await {
-        Ok(NodeAnswer { response: Response::Settings(settings, _), .. }) => Ok(*settings),
-        Ok(other) => Err(other.unexpected()),
-        Err(error) if released::is_cause_of(&error) => Box::pin(released::read_settings(admin, name)).await,
-        Err(error) => Err(error),
-    }
+    settings_in(admin.run(Admin::ShowSettings { name: name.clone() }).await?)
 }
 
 /// Patches the settings of a namespace, and returns them. An empty patch only reads.
@@ -31,16 +27,11 @@ pub async fn change(
     if *patch == SettingsPatch::default() {
         return read(admin, name).await;
     }
-    if WayInBug::PatchesInTheClient.is_planted() {
-        return Box::pin(released::change_settings(admin, name, patch)).await;
+    let mut patch = patch.clone();
+    if WayInBug::PatchesInTheClient.is_planted() && patch.groups() == [SettingGroup::Quota].into() {
+        patch = read(admin, name).await?.patched(&patch).patch_for(SettingGroup::Quota);
     }
-    match admin.run(Admin::ChangeSettings { name: name.clone(), patch: patch.clone().into() }).await {
-        Ok(NodeAnswer { response: Response::Settings(settings, _), .. }) => Ok(*settings),
-        // A released node has run one of its setters.
-        Ok(_) => read(admin, name).await.map(|settings| settings.patched(patch)).map_err(released::after_a_change),
-        Err(error) if released::is_cause_of(&error) => Box::pin(released::change_settings(admin, name, patch)).await,
-        Err(error) => Err(error),
-    }
+    settings_in(admin.run(Admin::ChangeSettings { name: name.clone(), patch: patch.into() }).await?)
 }
 
 /// Patches the default quotas of a pattern. Returns those of all patterns.
@@ -52,14 +43,13 @@ pub async fn change_default_quota(
     pattern: &Pattern,
     patch: &SettingsPatch,
 ) -> Result<Vec<DefaultQuota>, ClientError> {
-    let change = |patch| admin.run(Admin::ChangeDefaultQuota { pattern: pattern.clone(), patch: Box::new(patch) });
-    let answer = match change(patch.clone()).await {
-        Err(error) if released::is_cause_of(&error) => {
-            let all = admin.run(Admin::ShowDefaultQuotas).await?.content(content!(DefaultQuotas))?;
-            let new = patch.default_quota(pattern, &all);
-            change(SettingsPatch::all_quotas(new.quota, new.disk)).await?
-        }
-        answer => answer?,
-    };
-    answer.content(content!(DefaultQuotas))
+    let change = Admin::ChangeDefaultQuota { pattern: pattern.clone(), patch: Box::new(patch.clone()) };
+    admin.run(change).await?.content(content!(DefaultQuotas))
+}
+
+fn settings_in(answer: NodeAnswer) -> Result<NamespaceSettings, ClientError> {
+    match answer.response {
+        Response::Settings(settings, _) => Ok(*settings),
+        _ => Err(answer.unexpected()),
+    }
 }

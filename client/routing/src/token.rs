@@ -29,7 +29,7 @@ pub struct SessionToken {
     pub(crate) tokens: Vec<Token>,
     /// The writes that may still run.
     pub(crate) unsettled: Option<UnsettledLimit>,
-    /// The text has these only if there are some, because release 0.3 cannot read them.
+    /// The text has these only if there are some.
     pub(crate) unseen: UnseenWrites,
 }
 
@@ -57,11 +57,11 @@ impl SessionToken {
 
 impl fmt::Display for SessionToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let released = (self.namespace, &self.tokens, self.unsettled);
+        let seen = (self.namespace, &self.tokens, self.unsettled);
         let bytes = if self.unseen.is_empty() {
-            frame::encode(&released)
+            frame::encode(&seen)
         } else {
-            frame::encode(&(released, self.unseen.for_text()))
+            frame::encode(&(seen, self.unseen.for_text()))
         };
         f.write_str(&URL_SAFE_NO_PAD.encode(bytes))
     }
@@ -72,9 +72,9 @@ impl FromStr for SessionToken {
 
     fn from_str(text: &str) -> Result<SessionToken, InvalidSessionToken> {
         let bytes = URL_SAFE_NO_PAD.decode(text.trim()).map_err(|_| InvalidSessionToken)?;
-        let released = frame::decode(&bytes).map(|released| (released, UnseenWrites::default()));
+        let seen = frame::decode(&bytes).map(|seen| (seen, UnseenWrites::default()));
         let ((namespace, tokens, unsettled), unseen) =
-            released.or_else(|_| frame::decode(&bytes)).map_err(|_| InvalidSessionToken)?;
+            seen.or_else(|_| frame::decode(&bytes)).map_err(|_| InvalidSessionToken)?;
         Ok(SessionToken { namespace, tokens, unsettled, unseen })
     }
 }

@@ -13,7 +13,7 @@ use duet_proto::{
     Admin, Answer, Boot, Build, ClusterName, DataRequest, Epoch, Error, Hlc, Meta, Mode, NamespaceId, NamespaceInfo,
     NamespaceName, NodeId, NodeInfo, Op, Outcome, Phase, Process, Query, QuorumView, Request, Response, Role, Stamp,
     StampWindow, Topology, frame,
-    wire::{self, ReplyFormat, RequestFrame},
+    wire::{self, RequestFrame},
 };
 use duet_transport::{
     CertificateAuthority, ClientConnection, Config, Endpoint, Identity, Limits, TimeSource, Validity, sim::SimNet,
@@ -246,13 +246,13 @@ async fn serve(node: u32, nodes: u32, mut client: ClientConnection, stage: Arc<M
         if incoming.withdrawn {
             let id = frame::id_of(&incoming.body).unwrap();
             let response = Response::Error(Error::TimedOut { after_ms: 0, why: "withdrawn".into() });
-            incoming.reply.send(ReplyFormat::new(client.version, id).encode(response));
+            incoming.reply.send(wire::encode_response(id, &response));
             continue;
         }
-        let RequestFrame { reply, request, .. } = wire::decode_request(client.version, &incoming.body).unwrap();
+        let RequestFrame { id, request, .. } = wire::decode_request(&incoming.body).unwrap();
         let act = {
             let mut stage = stage.lock().unwrap();
-            stage.last_id = stage.last_id.max(reply.id);
+            stage.last_id = stage.last_id.max(id);
             let topology = topology(node, nodes, &stage);
             let is_deleted = |id| topology.namespaces.iter().all(|info| info.id != id);
             match request {
@@ -273,7 +273,7 @@ async fn serve(node: u32, nodes: u32, mut client: ClientConnection, stage: Arc<M
                 Request::Query(_) => Act::Answer(Response::Done),
             }
         };
-        let answer = |response| reply.encode(response);
+        let answer = |response| wire::encode_response(id, &response);
         match act {
             Act::Answer(response) => incoming.reply.send(answer(response)),
             Act::Silence => silent.push(incoming.reply),

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, BatchResult, BatchWork, Body, EpochId, Error, Hlc, KeyRange, Level, Lifetime, Mode, NodeId,
+    Action, ActionResult, BatchResult, BatchWork, Body, EpochId, Error, Hlc, KeyRange, Lifetime, Mode, NodeId,
     Outcome, Record, Resource, Stamp, StampWindow, TypedAction, limits, portion::PAGE_BYTES, row,
 };
 use duet_store::{Overlay, ReadError, StoreError, View, plain_records};
@@ -181,7 +181,7 @@ fn delete(
         }
     }
     let more = more || typed.rest.is_some();
-    let is_owed = writer.step.state.meta.members.keep_tombstones && writer.step.level() >= Level::TAGGED;
+    let is_owed = writer.step.state.meta.members.keep_tombstones;
     if is_owed && range.only_key().is_none() && !more {
         match writer.write_record(duet_typed::range_tombstone(range), window, |_| Body::Tombstone)? {
             Ok(written) => *stamp = written,

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
-use duet_proto::{Body, Conflict, ConflictCause, Hlc, Level, Record, Stamp, limits, planted_bug, row};
+use duet_proto::{Body, Conflict, ConflictCause, Hlc, Record, Stamp, limits, planted_bug, row};
 use duet_store::StoreError;
 use duet_typed::{Fault, Rows, Stored};
 
@@ -144,16 +144,13 @@ impl Step<'_> {
 
     /// Returns the row that keeps the end of a value, if a merge would undo it.
     pub(super) fn kept_end(&self, key: &Bytes, new: &Record, time: Hlc) -> Result<Option<(Bytes, Body)>, Fault> {
-        if self.level() < Level::TAGGED {
-            return Ok(None);
-        }
         Ok(duet_typed::kept_end(&self.rows(), key, new, time)?.map(|life| (key.clone(), life)))
     }
 
     /// Returns the rows that keep the expired part of a sum from counting again.
     pub(super) fn ended_part(&self, key: &Bytes, new: &Record) -> Result<Vec<(Bytes, Body)>, Fault> {
         planted_bug!(self.state.config, ExpiredSumsReturn, return Ok(Vec::new()));
-        if self.level() < Level::SAFE_DEFAULTS {
+        if !self.rules().notes_expired_sums() {
             return Ok(Vec::new());
         }
         duet_typed::ended_part(&self.rows(), key, new)
@@ -287,7 +284,7 @@ impl Step<'_> {
     }
 
     fn keep(&mut self, conflict: Conflict) {
-        if self.level() >= Level::CONFLICTS && self.state.conflict_rate.admits(conflict.size(), self.cx.now_ms) {
+        if self.state.conflict_rate.admits(conflict.size(), self.cx.now_ms) {
             self.effects.conflicts.push(conflict);
         }
     }

@@ -4,7 +4,7 @@
 //! target. Without them, a large copy would end as far behind as it took.
 
 use bytes::Bytes;
-use duet_proto::{Level, NodeId, planted_bug};
+use duet_proto::{NodeId, planted_bug};
 use duet_store::{Remaining, StoreError};
 
 use super::{Step, copy_pace::CopyPace, pull::Pull};
@@ -201,7 +201,7 @@ impl Refresh {
         }
         let mut halvings = self.pace.halvings();
         planted_bug!(config, WritersHalvedOnce, halvings = halvings.min(1));
-        if halvings > 0 && now_ms >= self.asks_at_ms && step.level() >= Level::TAGGED {
+        if halvings > 0 && now_ms >= self.asks_at_ms {
             self.asks_at_ms = now_ms + config.stall_ms / 2;
             step.send(step.others(), Message::SlowDown { halvings });
         }

@@ -8,7 +8,7 @@
 //! ```
 
 use bytes::Bytes;
-use duet_proto::{Attributes, Error, Level, Lifetime, Record, Stamp, StampWindow, planted_bug};
+use duet_proto::{Attributes, Error, Lifetime, Record, Stamp, StampWindow, planted_bug};
 use duet_store::StoreError;
 
 use super::write::{Writer, expiry_at};
@@ -23,7 +23,7 @@ impl Writer<'_, '_> {
         window: StampWindow,
     ) -> Result<Result<Stamp, Error>, StoreError> {
         // Nodes of the last release cannot read the rank.
-        let mut is_ranked = self.step.level() >= Level::SAFE_DEFAULTS;
+        let mut is_ranked = self.step.rules().ranks_ttl_changes();
         planted_bug!(self.step.state.config, TtlRewritesValue, is_ranked = false);
         let version = stored.version();
         self.write_record(key, window, |hlc| {

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use duet_proto::{Body, Hlc, HlcState, Level, NodeId, Record, origin, planted_bug};
+use duet_proto::{Body, Hlc, HlcState, Level, NodeId, Record, Rules, origin, planted_bug};
 use duet_store::{Standing, StoreError};
 
 use super::{Cx, Effects, State, registers::Registers};
@@ -51,9 +51,9 @@ impl Step<'_> {
         self.effects.messages.push((to.into_iter().collect(), envelope));
     }
 
-    /// Returns the feature level of the cluster.
-    pub(super) fn level(&self) -> Level {
-        Level(self.state.config.level.load(Relaxed))
+    /// Returns the rules of the cluster's feature level.
+    pub(super) fn rules(&self) -> Rules {
+        Rules::of(Level(self.state.config.level.load(Relaxed)))
     }
 
     pub(super) fn others(&self) -> Vec<NodeId> {

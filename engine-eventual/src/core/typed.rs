@@ -1,7 +1,7 @@
 //! Own writes of typed values. [`Editor`] decides which rows change, and each row is then written like a plain value.
 
 use bytes::Bytes;
-use duet_proto::{Error, Hlc, HlcState, KeyRange, Level, Mode, Resource, Stamp, StampWindow, limits};
+use duet_proto::{Error, Hlc, HlcState, KeyRange, Mode, Resource, Rules, Stamp, StampWindow, limits};
 use duet_store::StoreError;
 use duet_typed::{Context, Deleted, Editor, Fault, Stored};
 
@@ -31,7 +31,7 @@ impl Writer<'_, '_> {
             stamp: Stamp { epoch: state.epoch, hlc, node: state.config.node },
             mode: Mode::Eventual,
             owed: state.meta.members.keep_tombstones,
-            level: self.step.level(),
+            rules: self.step.rules(),
             planted: state.config.typed_bug(),
         };
         let rows = Stored::of(self.step.cx.view, self.step.registers.table);
@@ -97,7 +97,7 @@ impl Writer<'_, '_> {
             return Ok(Ok(()));
         }
         let rows = Stored::of(self.step.cx.view, self.step.registers.table);
-        match duet_typed::check_plain(&rows, key, Hlc::from_millis(self.now_ms), Level::NEWEST) {
+        match duet_typed::check_plain(&rows, key, Hlc::from_millis(self.now_ms), Rules::NEWEST) {
             Ok(()) => Ok(Ok(())),
             // The write replaces the damaged record.
             Err(Fault::Damaged(damaged, _)) if damaged == key => Ok(Ok(())),

@@ -151,7 +151,7 @@ impl<'w, 's> Writer<'w, 's> {
         let since = window.since.filter(|_| copies <= Copies::Auto);
         let window = StampWindow { after: window.after.max(seen), since, ..window };
         let earlier = self.own.unpushed.len();
-        let outcome = match admit(self.step).and_then(|()| unconfirmed::check_ttls(self.step, &op)) {
+        let outcome = match admit(self.step) {
             Ok(()) if options.compares_locally => self.run_if(op, window)?,
             Ok(()) => self.run(op, window)?,
             Err(error) => Err(error),

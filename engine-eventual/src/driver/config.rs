@@ -12,6 +12,8 @@ use crate::{Config, GossipConfig};
 pub struct EngineConfig {
     /// The settings of each replica.
     pub replica: Config,
+    /// Whether the stored replicas stay closed until [`Handle::open_replicas`](crate::Handle::open_replicas). Default false.
+    pub opens_later: bool,
     /// The time between two ticks of a replica that has unfinished work. Default 100 ms; 10 ms to 1
     /// s.
     pub tick: Duration,
@@ -52,6 +54,7 @@ impl EngineConfig {
     pub fn new(node: NodeId, boot: Boot) -> EngineConfig {
         EngineConfig {
             replica: Config::new(node, boot),
+            opens_later: false,
             tick: Duration::from_millis(100),
             idle_tick: Duration::from_secs(20),
             hold: Duration::from_millis(2),

@@ -13,10 +13,13 @@ use super::{
 use crate::{EventualReplicaError, EventualReplicaSpec, Replica, handle::Reply};
 
 impl Driver {
-    /// Opens the listed replicas that belong to this driver.
+    /// Opens the listed replicas that belong to this driver, unless they are open.
     pub(super) fn open_all(&mut self, listed: &[Listed], now: Instant) -> Result<(), StoreError> {
         let share = self.share;
         for (id, name) in listed.iter().filter(|(id, _)| share.holds(Some(id.namespace))).cloned() {
+            if self.replicas.contains_key(&id) {
+                continue;
+            }
             let config = self.config.replica.clone();
             let opened = match &name {
                 Ok(_) => Replica::open(config, id.namespace, id.epoch, &*self.store),

@@ -104,7 +104,7 @@ impl EventualEngine {
         let identity = (config.replica.node, config.replica.boot);
         let origin = Instant::now();
         let sent = Arc::default();
-        let listed = rows::list(&*store);
+        let listed = if config.opens_later { Ok(Vec::new()) } else { rows::list(&*store) };
         let mut inboxes = Vec::new();
         let mut drivers = Vec::new();
         for (index, sync_in) in sync_in.into_iter().enumerate() {
@@ -411,6 +411,9 @@ impl Driver {
             Command::Standing { id, reply } => {
                 let running = self.running(id, now).ok();
                 let _ = reply.send(running.and_then(|(running, context)| status::standing(running, &context)));
+            }
+            Command::OpenReplicas { reply } => {
+                let _ = reply.send(rows::list(&*self.store).and_then(|listed| self.open_all(&listed, now)));
             }
             Command::Statuses { reply } => {
                 let _ = reply.send(self.statuses(now));

@@ -41,7 +41,7 @@ pub struct NodeGossip {
     pub alive: bool,
     /// The start of the node that reported the namespaces.
     pub boot: Boot,
-    /// Its place and use. Builds below feature level 4 do not tell them.
+    /// Its place and use.
     pub machine: Option<MachineGossip>,
     /// The namespaces of which the node has a replica.
     pub namespaces: BTreeMap<NamespaceId, ReplicaGossip>,

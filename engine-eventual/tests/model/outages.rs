@@ -3,14 +3,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,
-    sync::Arc,
 };
 
 use bytes::Bytes;
 use duet_engine_eventual::{Clock, Config};
 use duet_proto::{
-    Action, Element, LeaseChange, LeaseId, Level, Lifetime, Mutation, NodeId, Op, Outcome, Record, Stamp,
-    TypedAction, row,
+    Action, Element, LeaseChange, LeaseId, Lifetime, Mutation, NodeId, Op, Outcome, Record, Stamp, TypedAction, row,
 };
 use duet_store::{Standing, layout};
 use rand::{Rng, seq::IteratorRandom};
@@ -308,25 +306,6 @@ fn repair_settled_value(configure: fn(&mut Config)) -> Result<(), Violation> {
 #[test]
 fn a_repair_leaves_all_members_with_one_deadline() {
     repair_settled_value(plain).unwrap();
-}
-
-#[test]
-fn below_level_5_a_ttl_counts_from_the_wall_clock_unless_the_disk_contradicts_it() {
-    let mut world = with_restarted_site(3..=3, |config| config.level = Arc::new(Level::DISASTERS.0.into()));
-    let put = |world: &mut World, key: &'static str, lifetime| {
-        world.send(3, Op::Batch { actions: vec![Action::Put { key: key.into(), value: "v".into(), lifetime }] });
-        world.rounds(20);
-        world.holds(3, key)
-    };
-
-    let end_ms = START_MS + world.now + LONG_MS;
-    let written = put(&mut world, "right clock", Lifetime::Millis(LONG_MS)).unwrap();
-    assert!(written.deadline().is_some_and(|deadline_ms| deadline_ms.abs_diff(end_ms) < TOLERATED_MS));
-
-    // The clock falls behind the time at which the node has stopped.
-    world.jump(3, -120_000);
-    assert_eq!(put(&mut world, "slow clock", Lifetime::Millis(LONG_MS)), None);
-    assert!(put(&mut world, "no TTL", Lifetime::Unlimited).is_some());
 }
 
 #[test]

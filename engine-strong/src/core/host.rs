@@ -137,24 +137,33 @@ impl Host {
             ticks: 0,
             metrics: Metrics::default(),
         };
+        host.open_listed(listed, now);
+        host
+    }
+
+    /// Opens the stored groups that are still closed.
+    pub(crate) fn open_stored(&mut self, now: Instant) -> Result<(), StoreError> {
+        Row::list(&*self.store).map(|listed| self.open_listed(&listed, now))
+    }
+
+    fn open_listed(&mut self, listed: &[Listed], now: Instant) {
         for (id, name) in listed {
             let id = *id;
-            if !host.share.holds(id.namespace) {
+            if !self.share.holds(id.namespace) || self.groups.contains_key(&id) {
                 continue;
             }
             let opened = match name {
-                Ok(name) => host.open_group(id, name.clone(), now).map_err(|fault| (name.clone(), fault)),
+                Ok(name) => self.open_group(id, name.clone(), now).map_err(|fault| (name.clone(), fault)),
                 Err(error) => Err((placeholder_name(id), error.clone().into())),
             };
             let slot = match opened {
                 Ok(group) => Slot::Running(Box::new(group)),
                 Err((name, fault)) => failed(id, name, fault),
             };
-            host.groups.insert(id, slot);
-            host.dirty.insert(id);
-            host.publish(id);
+            self.groups.insert(id, slot);
+            self.dirty.insert(id);
+            self.publish(id);
         }
-        host
     }
 
     /// Begins a turn: learns which nodes were heard.
@@ -710,7 +719,7 @@ impl Host {
                 let why = "the node is stopping".to_owned();
                 reply.send(Err(Error::Unavailable { node: self.config.node, why }));
             }
-            Command::Shutdown { reply } => drop(reply),
+            Command::OpenGroups { .. } | Command::Shutdown { .. } => {}
         }
     }
 

@@ -9,7 +9,7 @@ use raft::eraftpb::Entry;
 use tokio::time::Instant;
 
 use super::unsynced::Unsynced;
-use crate::machine::{self, Command, join};
+use crate::machine::{self, Command, version_at};
 
 /// Bytes of entries in one proposal. A follower forwards it to the leader, so it must fit a frame.
 const PROPOSAL_BYTES: usize = 1 << 20;
@@ -27,8 +27,6 @@ const ENTRY_BYTES: usize = 64 << 10;
 pub(crate) struct WaitingWrite {
     /// The encoded command. Dropped once it cannot be proposed again.
     data: Vec<u8>,
-    /// The version of an entry with it.
-    version: u8,
     /// Whether the write can be proposed again without being applied twice.
     repeatable: bool,
     /// Whether the write needs its own entry, because its answer may be large or it is the engine's
@@ -65,27 +63,14 @@ impl WaitingWrite {
             None => Command::Write(write),
         };
         let data = command.encode();
-        let version = command.version();
-        WaitingWrite {
-            data,
-            version,
-            repeatable,
-            alone,
-            proposals: 0,
-            first_proposed: None,
-            arrived,
-            deadline,
-            reply,
-        }
+        WaitingWrite { data, repeatable, alone, proposals: 0, first_proposed: None, arrived, deadline, reply }
     }
 
     /// Creates a write of the engine itself. Applying it twice does no harm.
     pub(crate) fn of_engine(command: &Command, arrived: Instant, deadline: Instant, reply: Reply) -> WaitingWrite {
         let data = command.encode();
-        let version = command.version();
         WaitingWrite {
             data,
-            version,
             repeatable: true,
             alone: true,
             proposals: 0,
@@ -193,9 +178,8 @@ impl Writes {
         }
         let entry = |(bytes, writes): (usize, Vec<&WaitingWrite>)| {
             let mut data = Vec::with_capacity(bytes);
-            writes
-                .iter()
-                .for_each(|write| join(&mut data, &write.data, write.version.max(Command::least_version(level))));
+            data.push(version_at(level));
+            writes.iter().for_each(|write| data.extend_from_slice(&write.data));
             Entry { data, ..Entry::default() }
         };
         (counters, entries.into_iter().map(entry).collect())
@@ -447,10 +431,10 @@ mod tests {
         let request = RequestId { node: NodeId(1), boot: Boot(1), counter: 99 };
         writes.hold(99, WaitingWrite::of_engine(&seal(request), now, now, Reply::unheard()));
         let said = |entry: Entry| {
-            let commands = Command::decode(&entry.data, Level::FIRST).unwrap().into_iter();
+            let commands = Command::decode(&entry.data, Level::NEWEST).unwrap().into_iter();
             commands.map(|c| if let Command::Write(write) = c { write.request.counter } else { 99 }).collect()
         };
-        writes.next_proposal(Level::FIRST).1.into_iter().map(said).collect()
+        writes.next_proposal(Level::NEWEST).1.into_iter().map(said).collect()
     }
 
     #[test]

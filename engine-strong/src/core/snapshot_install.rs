@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use duet_proto::{EpochId, Level, NodeId, portion::Portion};
+use duet_proto::{EpochId, NodeId, portion::Portion};
 use duet_store::{Batch, Store, StoreError, intake::Allowance, throttle::time_for};
 use raft::eraftpb::{ConfState, Snapshot};
 use tokio::time::Instant;
@@ -141,9 +141,7 @@ impl Download {
         let mut batch = Batch::new();
         let accepted = match &mut self.installer {
             None => Installer::begin(group, chunk, &mut batch).and_then(|mut installer| {
-                if cx.config.level() >= Level::TAGGED {
-                    installer.try_in_place(&**cx.store, &mut batch)?;
-                }
+                installer.try_in_place(&**cx.store, &mut batch)?;
                 self.installer = Some(installer);
                 Ok(())
             }),

@@ -61,11 +61,11 @@ pub(crate) enum Item {
     Wake,
     /// From the leader: every member has the log durably up to `index`, so it can be cut there.
     Replicated { term: u64, index: u64 },
-    /// From the leader, from feature level 5 on: each member may take only so many bytes of writes per second.
+    /// From the leader: each member may take only so many bytes of writes per second.
     Throttle { term: u64, rate: u64 },
-    /// From the leader or the sender of a snapshot, from feature level 5 on: the state of the copy to a node.
+    /// From the leader or the sender of a snapshot: the state of the copy to a node.
     Copy { to: NodeId, notice: CopyNotice },
-    /// From a follower, from feature level 5 on: its store is behind.
+    /// From a follower: its store is behind.
     Backlog(Backlog),
 }
 

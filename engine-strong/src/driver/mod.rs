@@ -75,7 +75,8 @@ impl StrongEngine {
     ) -> Result<(Handle, impl Future<Output = ()> + Send + 'static), StoreError> {
         let board = Arc::new(Mutex::new(Board::default()));
         let now = Instant::now();
-        let listed = Row::list(&*store)?;
+        let mut listed = Row::list(&*store)?;
+        listed.retain(|(id, _)| !config.opens_later || id.namespace == NamespaceId::SYSTEM);
         let PeerLink { raft_out, raft_in, bulk_out, bulk_in, sorter } = link;
         let outlet = Arc::new(Outlet::new(committer.clone(), raft_out));
         let mut inboxes = Vec::new();
@@ -303,6 +304,10 @@ impl Driver {
 
     fn command(&mut self, command: Command, now: Instant) {
         match command {
+            Command::OpenGroups { reply } => {
+                let _ = reply.send(self.host.open_stored(now));
+                self.clock.note_reached(self.host.last_time().millis());
+            }
             Command::Shutdown { reply } => {
                 let until = now + self.config.tick * RESIGN_TICKS;
                 self.shutdown.get_or_insert(Shutdown { replies: Vec::new(), until }).replies.push(reply);

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
 use duet_proto::{
-    BatchResult, Conflict, Epoch, Error, History, Hlc, LeaseId, Level, NodeId, Op, Outcome, Record, SessionId, Stamp,
+    BatchResult, Conflict, Epoch, Error, History, Hlc, LeaseId, NodeId, Op, Outcome, Record, Rules, SessionId, Stamp,
     Token, WriteId, portion::Portion, receipt, row,
 };
 use duet_store::{Batch, Family, StoreError, Table, Update, View, conflicts};
@@ -49,7 +49,7 @@ impl Machine {
             timeline: &mut self.timeline,
             leases: &mut self.leases,
             expirations: &mut self.expirations,
-            level: Level::FIRST,
+            rules: Rules::NEWEST,
             updates: Vec::new(),
             replaced: Vec::new(),
             commits: &mut self.commits,
@@ -145,8 +145,8 @@ pub(super) struct ApplyRun<'a> {
     pub(super) timeline: &'a mut Option<Timeline>,
     pub(super) leases: &'a mut Leases,
     expirations: &'a mut u64,
-    /// The feature level of the current entry.
-    pub(super) level: Level,
+    /// The rules of the current entry.
+    pub(super) rules: Rules,
     /// The changes of the current command.
     pub(super) updates: Vec<Update>,
     /// The records that it has replaced, if the namespace has a history.
@@ -163,7 +163,7 @@ impl ApplyRun<'_> {
         }
         self.state.applied.index = entry.index;
         self.state.term = entry.term;
-        self.level = entry.level;
+        self.rules = Rules::of(entry.level);
         if self.state.sealed.is_none() {
             // Answers expire with every entry, because expiry depends only on positions. After the
             // seal nothing expires: the next epoch gets the same table on every replica, however
@@ -229,7 +229,7 @@ impl ApplyRun<'_> {
             return Ok(Err(error));
         }
         let has_history = self.timeline.is_some_and(|timeline| timeline.history.is_some());
-        if has_history && history.is_none() && self.level >= Level::TAGGED {
+        if has_history && history.is_none() && self.rules.leases_keep_revisions() {
             self.store_leased_revisions()?;
         }
         let timeline = self.timeline.get_or_insert_with(|| Timeline::after(0));
@@ -305,17 +305,17 @@ impl ApplyRun<'_> {
             }));
         }
         for (key, record) in records {
-            if self.level >= Level::FINAL_DELETES {
+            if self.rules.deletes_are_final() {
                 let rows = Stored::of(self.view, self.table);
                 let (seen, now_ms) = judged.unwrap_or_default();
                 let verdict = duet_typed::judge_late(&rows, &key, &record, seen, now_ms)?;
                 self.changes.conflicts.extend(verdict.conflict.filter(|_| judged.is_some()));
                 let mut own = if verdict.wins { duet_typed::reversals(&rows, &key, &record)? } else { Vec::new() };
-                if self.level >= Level::TAGGED {
+                if self.rules.ends_are_kept() {
                     let end = duet_typed::kept_end(&rows, &key, &record, Hlc::from_millis(now_ms))?;
                     own.extend(end.map(|life| (key.clone(), life)));
                 }
-                if self.level >= Level::SAFE_DEFAULTS && verdict.wins {
+                if self.rules.notes_expired_sums() && verdict.wins {
                     own.extend(duet_typed::ended_part(&rows, &key, &record)?);
                 }
                 for (row, body) in own {
@@ -395,7 +395,7 @@ impl ApplyRun<'_> {
                 break;
             }
             let rows = Stored::of(self.view, self.table);
-            let mut editor = Editor::new(&rows, Context::strong(stamp, false, self.level));
+            let mut editor = Editor::new(&rows, Context::strong(stamp, false, self.rules));
             editor.sweep_exactly(&row, &mut budget)?;
             for (key, new) in editor.into_changes() {
                 self.change(key, new, stamp)?;
@@ -556,7 +556,7 @@ impl ApplyRun<'_> {
     /// Deletes a key whose current record is `old`.
     pub(super) fn delete(&mut self, key: Bytes, old: Option<Record>, stamp: Stamp, expired: bool) {
         // A late write may have replaced a value of an earlier epoch. The expiry of that value must not win against it.
-        let may_be_replaced = expired && self.state.keep_tombstones && self.level >= Level::TAGGED;
+        let may_be_replaced = expired && self.state.keep_tombstones && self.rules.expiries_yield();
         let inherited = old.as_ref().filter(|old| may_be_replaced && old.version().epoch < stamp.epoch);
         let stamp = inherited.map_or(stamp, |old| old.stamp);
         let ranked = inherited.filter(|old| old.version() != old.stamp).map(|old| old.ended(&key));

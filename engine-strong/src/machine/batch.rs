@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, Attributes, BatchWork, Body, Change, Compare, Comparison, Condition, Element, Error,
-    Expect, Expiry, Hlc, KeyRange, Level, Lifetime, Mutation, NamespaceId, Outcome, Record, Resource, Revisions,
+    Expect, Expiry, Hlc, KeyRange, Lifetime, Mutation, NamespaceId, Outcome, Record, Resource, Revisions, Rules,
     Stamp, Test, TxnResult, TypedAction,
     audit::{self, Chain},
     limits, parts,
@@ -49,8 +49,7 @@ pub(super) struct BatchRun<'a> {
     stamp: Stamp,
     /// Whether some member may have late writes.
     owed: bool,
-    /// The feature level whose rules apply.
-    level: Level,
+    rules: Rules,
     /// Whether there may be typed values.
     typed: bool,
     /// The changes of the batch.
@@ -75,7 +74,7 @@ impl<'a> BatchRun<'a> {
             timeline: *run.timeline,
             stamp,
             owed: run.state.keep_tombstones,
-            level: run.level,
+            rules: run.rules,
             typed: run.table.may_have_types(),
             over: Overlay::new(),
             order: Vec::new(),
@@ -96,7 +95,7 @@ impl<'a> BatchRun<'a> {
             timeline: machine.timeline,
             stamp: machine.state.last,
             owed: machine.state.keep_tombstones,
-            level: Level::NEWEST,
+            rules: Rules::NEWEST,
             typed: machine.table.may_have_types(),
             over: Overlay::new(),
             order: Vec::new(),
@@ -188,7 +187,7 @@ impl<'a> BatchRun<'a> {
                     // A late write must win against a change of the TTL, which has not seen it.
                     if value.is_none()
                         && self.owed
-                        && self.level >= Level::SAFE_DEFAULTS
+                        && self.rules.ranks_ttl_changes()
                         && old.version().epoch < self.stamp.epoch
                         && let Some(Some(new)) = self.over.get_mut(key)
                     {
@@ -237,9 +236,9 @@ impl<'a> BatchRun<'a> {
     /// Runs a write of typed values, and adds its changes.
     fn edit<T>(&mut self, write: impl FnOnce(&mut Editor<'_>) -> Result<T, Fault>) -> Result<T, Abort> {
         let rows = self.rows();
-        let mut editor = Editor::new(&rows, Context::strong(self.stamp, self.owed, self.level));
+        let mut editor = Editor::new(&rows, Context::strong(self.stamp, self.owed, self.rules));
         let result = write(&mut editor)?;
-        let needed_time = editor.needed_time().filter(|_| self.level >= Level::FINAL_DELETES);
+        let needed_time = editor.needed_time().filter(|_| self.rules.ttls_follow_values());
         let changes = editor.into_changes();
         self.needed_time = self.needed_time.max(needed_time);
         self.over.extend(changes);
@@ -257,7 +256,7 @@ impl<'a> BatchRun<'a> {
     }
 
     fn check_plain(&self, key: &Bytes) -> Result<(), Fault> {
-        if self.typed { duet_typed::check_plain(&self.rows(), key, self.stamp.hlc, self.level) } else { Ok(()) }
+        if self.typed { duet_typed::check_plain(&self.rows(), key, self.stamp.hlc, self.rules) } else { Ok(()) }
     }
 
     fn delete_typed(&mut self, range: &KeyRange, most: usize) -> Result<Deleted, Abort> {
@@ -354,7 +353,7 @@ impl<'a> BatchRun<'a> {
         (most, is_part): (usize, bool),
         mut fits: impl FnMut(&Bytes, &Bytes) -> bool,
     ) -> Result<(Vec<(Bytes, Record)>, bool), Abort> {
-        if self.level < Level::DISK_QUOTAS {
+        if !self.rules.limits_work() {
             return Ok(self.find(range, most, fits)?);
         }
         let mut has_room = up_to(if is_part { limits::RANGE_BYTES } else { limits::BATCH_BYTES });
@@ -426,7 +425,7 @@ impl<'a> BatchRun<'a> {
 
     fn delete(&mut self, range: &KeyRange, limit: u32) -> Result<(), Abort> {
         let most = if limit == 0 { limits::DELETED_KEYS } else { limits::DELETED_KEYS.min(limit as usize) };
-        let in_parts = limit as usize > limits::DELETED_KEYS && self.level >= Level::DISK_QUOTAS;
+        let in_parts = limit as usize > limits::DELETED_KEYS && self.rules.limits_work();
         let (found, more) = self.find(range, most, up_to(if in_parts { limits::RANGE_BYTES } else { usize::MAX }))?;
         let typed = self.delete_typed(range, most - found.len())?;
         let more = more || typed.rest.is_some();
@@ -435,12 +434,11 @@ impl<'a> BatchRun<'a> {
         }
         let keys = (found.len() + typed.keys) as u32;
         // The tombstone of a single key must also win against a late write.
-        let unseen =
-            range.only_key().filter(|key| self.owed && self.level >= Level::FINAL_DELETES && row::is_plain(key));
+        let unseen = range.only_key().filter(|key| self.owed && self.rules.deletes_are_final() && row::is_plain(key));
         for key in found.into_iter().map(|(key, _)| key).chain(unseen.cloned()) {
             self.over.insert(key, None);
         }
-        if self.owed && self.level >= Level::TAGGED && range.only_key().is_none() && !more {
+        if self.owed && self.rules.range_deletes_are_final() && range.only_key().is_none() && !more {
             self.over.insert(duet_typed::range_tombstone(range), None);
         }
         self.results.push(ActionResult::Deleted { keys, more });

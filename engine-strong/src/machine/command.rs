@@ -5,29 +5,17 @@
 //! of a new leader is empty. `Seal`, `Late` and `DropTombstones` serve switches: they end an epoch,
 //! deliver late writes with their original stamps, and end the wait for those.
 //!
-//! The version byte says which commands an entry may contain, so that an older build refuses the
-//! whole entry. Nodes propose a command only when the cluster's [`Level`] guarantees that every
-//! replica can apply it:
+//! The version byte names the feature level of the cluster at the time of the proposal: it is that level plus one. The level
+//! says which commands the entry may contain, so that an older build refuses the whole entry. It also selects the [`Rules`],
+//! so replicas agree on the entry from which on a corrected rule holds.
 //!
-//! | version | level | commands |
-//! | --- | --- | --- |
-//! | 2 | 1 | `Write`, `Seal`, `Late`, `DropTombstones` |
-//! | 3 | 2 | also `Timestamps`, `Configure`, `Expire`, `EndLease`, `Compact`, and new kinds of `Write` |
-//! | 4 | 3 | also writes with actions on typed values |
-//! | 5 | 4 | also `RaiseRevision`, `JudgedLate`, and writes that abort, set a counter, restore an element or add once |
-//! | 6 | 5 | also `BarRenewals`, `KeyedWrite` and replays; deletes of ranges hold against late writes, and expiries do not |
-//!
-//! From level 4 on, every entry has at least version 5, and is applied by the rules of this level. So replicas agree on the
-//! entry from which on a corrected rule holds.
+//! [`Rules`]: duet_proto::Rules
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use duet_proto::{Boot, Epoch, History, Hlc, LeaseId, Level, NodeId, Op, Record, SessionId, Token, WriteId};
 use serde::{Deserialize, Serialize};
-
-/// The version of entries that the first release can read.
-const FIRST: u8 = 2;
 
 /// Identifies a proposal. Never used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -208,21 +196,6 @@ impl Command {
         }
     }
 
-    /// Returns the version of an entry with this command.
-    pub(crate) fn version(&self) -> u8 {
-        match self {
-            Command::Write(Write { op, .. }) => FIRST + (op.version() - 1) as u8,
-            Command::Seal { .. } | Command::Late { .. } | Command::DropTombstones { .. } => FIRST,
-            Command::Timestamps { .. }
-            | Command::Configure { .. }
-            | Command::Expire { .. }
-            | Command::EndLease { .. }
-            | Command::Compact { .. } => FIRST + 1,
-            Command::RaiseRevision { .. } | Command::JudgedLate { .. } => FIRST + 3,
-            Command::BarRenewals { .. } | Command::KeyedWrite { .. } => FIRST + 4,
-        }
-    }
-
     /// Returns the bytes of the command within an entry.
     ///
     /// # Panics
@@ -237,15 +210,14 @@ impl Command {
     /// # Errors
     /// If the entry contains anything but whole commands, or needs a higher level.
     pub fn decode(entry: &[u8], newest: Level) -> Result<Vec<Command>, CommandError> {
-        let levels = [Level::TIMESTAMPS, Level::TYPES, Level::ABORTS, Level::TAGGED, Level::SAFE_DEFAULTS];
-        let latest = FIRST + levels.iter().filter(|level| newest >= **level).count() as u8;
+        let (first, latest) = (version_at(Level::FIRST), version_at(newest));
         let mut rest = match entry.split_first() {
             None => return Ok(Vec::new()),
-            Some((version, rest)) if (FIRST..=latest).contains(version) => rest,
+            Some((version, rest)) if (first..=latest).contains(version) => rest,
             Some((version, _)) => {
                 return Err(CommandError {
                     why: format!(
-                        "it has version {version}, but this release supports only versions {FIRST} to {latest}"
+                        "it has version {version}, but this release supports only versions {first} to {latest}"
                     ),
                 });
             }
@@ -262,17 +234,7 @@ impl Command {
 
     /// Returns the feature level by whose rules an entry is applied.
     pub(crate) fn level_of(entry: &[u8]) -> Level {
-        Level(entry.first().map_or(0, |version| u32::from(version.saturating_sub(FIRST))) + 1)
-    }
-
-    /// Returns the lowest version of the entries that are proposed at a feature level.
-    pub(crate) fn least_version(level: Level) -> u8 {
-        match level {
-            _ if level >= Level::SAFE_DEFAULTS => FIRST + 5,
-            _ if level >= Level::TAGGED => FIRST + 4,
-            _ if level >= Level::FINAL_DELETES => FIRST + 3,
-            _ => FIRST,
-        }
+        entry.first().map_or(Level::FIRST, |version| Level(version.saturating_sub(1).into()))
     }
 
     /// Returns whether an entry contains writes of clients. The engine's own commands have entries
@@ -291,14 +253,9 @@ impl Command {
     }
 }
 
-/// Appends a command of a [version](Command::version) to an entry. The first command also adds the
-/// version byte.
-pub(crate) fn join(entry: &mut Vec<u8>, command: &[u8], version: u8) {
-    match entry.first_mut() {
-        Some(before) => *before = version.max(*before),
-        None => entry.push(version),
-    }
-    entry.extend_from_slice(command);
+/// Returns the first byte of the entries that are proposed at a feature level.
+pub(crate) fn version_at(level: Level) -> u8 {
+    level.0 as u8 + 1
 }
 
 #[cfg(test)]
@@ -308,7 +265,11 @@ mod tests {
 
     use super::*;
 
-    const NEWEST: Level = Level::TIMESTAMPS;
+    const NEWEST: Level = Level::NEWEST;
+
+    fn entry(level: u32, command: &Command) -> Vec<u8> {
+        [vec![version_at(Level(level))], command.encode()].concat()
+    }
 
     fn write(key: Vec<u8>, value: Vec<u8>) -> Command {
         let session = SessionId(u128::MAX);
@@ -330,9 +291,9 @@ mod tests {
             let command = write(key, value);
             let bytes = command.encode();
             prop_assert!(bytes.capacity() <= command.size_hint(), "one allocation");
-            let mut entry = Vec::new();
+            let mut entry = vec![version_at(NEWEST)];
             for count in 1..4 {
-                join(&mut entry, &bytes, command.version());
+                entry.extend(&bytes);
                 prop_assert_eq!(Command::decode(&entry, NEWEST), Ok(vec![command.clone(); count]));
             }
             let cut = 1 + cut.index(entry.len() - 1);
@@ -349,63 +310,42 @@ mod tests {
     #[test]
     fn an_empty_entry_says_nothing() {
         assert_eq!(Command::decode(&[], NEWEST), Ok(vec![]));
-        assert!(Command::decode(&[FIRST + 2, 0], NEWEST).is_err());
+        assert!(Command::decode(&[version_at(NEWEST), 0], NEWEST).is_err());
     }
 
     #[test]
-    fn an_entry_with_a_new_command_is_refused_by_an_old_build() {
-        let request = RequestId { node: NodeId(3), boot: Boot(4), counter: 5 };
-        let old = Command::DropTombstones { request };
-        let new = Command::Timestamps { request, proposed: Hlc(6), count: 7 };
-        let mut entry = Vec::new();
-        join(&mut entry, &old.encode(), old.version());
-        assert_eq!(Command::decode(&entry, Level::FIRST), Ok(vec![old.clone()]));
-        join(&mut entry, &new.encode(), new.version());
-        join(&mut entry, &old.encode(), old.version());
-        assert!(Command::decode(&entry, Level::FIRST).is_err());
-        assert_eq!(Command::decode(&entry, NEWEST), Ok(vec![old.clone(), new, old]));
+    fn an_entry_names_its_level_and_an_older_build_refuses_it() {
+        let command = Command::DropTombstones { request: RequestId { node: NodeId(3), boot: Boot(4), counter: 5 } };
+        for level in 1..=NEWEST.0 {
+            let entry = entry(level, &command);
+            assert_eq!(Command::level_of(&entry), Level(level));
+            assert_eq!(Command::decode(&entry, Level(level)), Ok(vec![command.clone()]));
+            assert!(Command::decode(&entry, Level(level - 1)).is_err());
+        }
     }
 
     /// These bytes are stored and sent. A change needs a new version.
     #[test]
     fn the_bytes_are_these() {
-        let command = Command::Write(Write {
-            request: RequestId { node: NodeId(3), boot: Boot(4), counter: 5 },
-            proposed: Hlc(6),
-            attempt: None,
-            op: Op::Write { mutation: Mutation::put("k", "v") },
-        });
-        let mut entry = Vec::new();
-        join(&mut entry, &command.encode(), command.version());
-        assert_eq!(entry, [2, 0, 3, 4, 5, 6, 0, 2, 1, b'k', 0, 1, b'v']);
-        assert!(Command::begins_with_write(&entry));
-        let seal =
-            Command::Seal { request: RequestId { node: NodeId(3), boot: Boot(4), counter: 5 }, next: Epoch(2) };
-        let mut entry = Vec::new();
-        join(&mut entry, &seal.encode(), seal.version());
-        assert!(!Command::begins_with_write(&entry));
-        let mut entry = Vec::new();
         let request = RequestId { node: NodeId(3), boot: Boot(4), counter: 5 };
-        let timestamps = Command::Timestamps { request, proposed: Hlc(6), count: 7 };
-        join(&mut entry, &timestamps.encode(), timestamps.version());
-        assert_eq!(entry, [3, 4, 3, 4, 5, 6, 7]);
-        let op = Op::Lease { id: LeaseId(7), change: duet_proto::LeaseChange::Renew };
-        let renewal = Command::Write(Write { request, proposed: Hlc(6), attempt: None, op });
-        let mut entry = Vec::new();
-        join(&mut entry, &renewal.encode(), renewal.version());
-        assert_eq!(entry, [3, 0, 3, 4, 5, 6, 0, 7, 7, 1], "an old build must refuse the entry, not a part of it");
-
-        let bar = Command::BarRenewals { request };
-        let mut entry = Vec::new();
-        join(&mut entry, &bar.encode(), bar.version());
-        assert_eq!(entry, [6, 11, 3, 4, 5]);
-        assert!(Command::decode(&entry, Level::DISASTERS).is_err());
-
-        let write = command.write().unwrap().clone();
-        let keyed = Command::KeyedWrite { write, owner: SessionId(9) };
-        let mut entry = Vec::new();
-        join(&mut entry, &keyed.encode(), keyed.version());
-        assert_eq!(entry, [6, 12, 3, 4, 5, 6, 0, 2, 1, b'k', 0, 1, b'v', 9]);
-        assert!(Command::begins_with_write(&entry));
+        let write = |op| Write { request, proposed: Hlc(6), attempt: None, op };
+        let put = write(Op::Write { mutation: Mutation::put("k", "v") });
+        let renewal = write(Op::Lease { id: LeaseId(7), change: duet_proto::LeaseChange::Renew });
+        let cases: [(u32, Command, &[u8]); 6] = [
+            (1, Command::Write(put.clone()), &[2, 0, 3, 4, 5, 6, 0, 2, 1, b'k', 0, 1, b'v']),
+            (1, Command::Seal { request, next: Epoch(2) }, &[2, 1, 3, 4, 5, 2]),
+            (2, Command::Timestamps { request, proposed: Hlc(6), count: 7 }, &[3, 4, 3, 4, 5, 6, 7]),
+            (2, Command::Write(renewal), &[3, 0, 3, 4, 5, 6, 0, 7, 7, 1]),
+            (5, Command::BarRenewals { request }, &[6, 11, 3, 4, 5]),
+            (
+                5,
+                Command::KeyedWrite { write: put, owner: SessionId(9) },
+                &[6, 12, 3, 4, 5, 6, 0, 2, 1, b'k', 0, 1, b'v', 9],
+            ),
+        ];
+        for (level, command, bytes) in cases {
+            assert_eq!(entry(level, &command), bytes);
+            assert_eq!(Command::begins_with_write(bytes), command.write().is_some());
+        }
     }
 }

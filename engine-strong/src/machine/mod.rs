@@ -52,7 +52,7 @@ pub use self::{
     timeline::{Changeset, Timeline},
 };
 pub(crate) use self::{
-    command::{RequestIds, join},
+    command::{RequestIds, version_at},
     dates::revision_at,
     history::{AsOf, changes_after, compaction, gaps, page_at},
     leases::needed_leases,

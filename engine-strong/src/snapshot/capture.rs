@@ -14,9 +14,6 @@ pub struct Capture {
     snapshot: Arc<dyn Snapshot>,
     header: Header,
     next: Point,
-    /// The number of the chunk that follows the extra rows, once their last chunk has been cut. A released
-    /// receiver asks for [`Part::End`] both before and after these rows, so only the number tells the two apart.
-    after_extra: Option<u32>,
     /// The size of all rows, roughly.
     size: u64,
     /// The number of chunks that were cut at least once, and their size.
@@ -51,14 +48,7 @@ impl Capture {
         }
         let id = SnapshotId { namespace, epoch, index: state.applied.index, term: state.term };
         let size = stored_size(&*snapshot, namespace).ok().flatten().unwrap_or(0) + state.summary.keys * RECORD_BYTES;
-        Ok(Capture {
-            snapshot,
-            header: Header { id, state, host },
-            next: Point::START,
-            after_extra: None,
-            size,
-            cut: (0, 0),
-        })
+        Ok(Capture { snapshot, header: Header { id, state, host }, next: Point::START, size, cut: (0, 0) })
     }
 
     /// Adds the history to the expected size. Only the store's tables know its size.
@@ -100,14 +90,13 @@ impl Capture {
         let (body, part) = match self.next.part.clone() {
             Part::Header => (Body::Header(self.header.clone()), Part::first(Section::Records)),
             Part::Rows { section, after } => self.rows(section, after)?,
-            Part::End if self.after_extra != Some(number) && self.has_extra()? => self.rows(Section::Extra, None)?,
+            Part::End if self.has_extra()? => self.rows(Section::Extra, None)?,
             Part::End => (Body::End, Part::Done),
             Part::Done => return Ok(None),
         };
-        self.next = Point { number: number.saturating_add(1), part };
-        if let Body::Rows { section: Section::Extra, more: false, .. } = body {
-            self.after_extra = Some(self.next.number);
-        }
+        // Nothing follows the extra rows. A request for the end would begin them again.
+        let is_last = matches!(body, Body::Rows { section: Section::Extra, more: false, .. });
+        self.next = Point { number: number.saturating_add(1), part: if is_last { Part::Done } else { part } };
         let chunk = Chunk { id: self.header.id, number, body }.encode();
         let (chunks, bytes) = self.cut;
         if number >= chunks {

@@ -170,8 +170,7 @@ impl Installer {
                 let receiving = |part| Phase::Receiving(Point { number: number + 1, part });
                 let phase = match rows.last().filter(|_| more) {
                     Some((last, _)) => receiving(Part::Rows { section, after: Some(last.clone()) }),
-                    // No rows follow the extra rows, so the end is not needed. If a released sender were asked
-                    // for the end, it would begin the extra rows again.
+                    // No rows follow the extra rows, so the end is not needed.
                     None if section == Section::Extra => self.adds_up().map(|()| Phase::Staged)?,
                     None => receiving(section.end()),
                 };

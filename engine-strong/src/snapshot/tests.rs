@@ -282,35 +282,17 @@ fn the_cut_depends_on_the_content_alone() {
     assert_eq!(all, chunks(capture(&store)));
 }
 
-/// A released sender answers a request for the end with the first extra rows.
 #[test]
 fn a_receiver_needs_no_end_after_the_extra_rows() {
     let store = holding(&some_steps());
     let target = holding(&[]);
     add_history(&store, 20);
     let mut receiver = Receiver { old: dump(&*target), store: target, installer: None };
-    let chunks = chunks(capture(&store));
-    chunks[..chunks.len() - 1].iter().for_each(|chunk| receiver.take(chunk).unwrap());
-    assert_eq!(receiver.installer.unwrap().phase(), &Phase::Staged);
-}
-
-/// A released receiver requests the end before the extra rows and after them, and may repeat either request.
-#[test]
-fn a_sender_gives_a_released_receiver_the_end_after_the_extra_rows() {
-    let store = holding(&some_steps());
-    add_history(&store, 20);
-    let all = chunks(capture(&store));
-    let is_extra =
-        |chunk: &Bytes| matches!(Chunk::decode(chunk).unwrap().body, Body::Rows { section: Section::Extra, .. });
-    let first = all.iter().position(is_extra).unwrap();
-    let end = all.len() - 1;
-    assert!(end - first > 20 && Chunk::decode(&all[end]).unwrap().body == Body::End);
-    let mut sender = capture(&store);
-    while sender.next_chunk().unwrap().is_some() {}
-    for number in [end, first, end, end] {
-        sender.seek(sender.header().id, Point { number: number as u32, part: Part::End }).unwrap();
-        assert_eq!(sender.next_chunk().unwrap().unwrap().1, all[number], "chunk {number}");
+    for chunk in chunks(capture(&store)) {
+        assert_ne!(Chunk::decode(&chunk).unwrap().body, Body::End);
+        receiver.take(&chunk).unwrap();
     }
+    assert_eq!(receiver.installer.unwrap().phase(), &Phase::Staged);
 }
 
 #[test]

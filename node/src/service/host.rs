@@ -88,7 +88,7 @@ impl Host for NodeHost {
     }
 
     fn term(&self, name: &NamespaceName) -> LocalTerm {
-        self.node.upgrade().map_or(LocalTerm::Untold, |node| node.term(name))
+        self.node.upgrade().map_or(LocalTerm::Elsewhere, |node| node.term(name))
     }
 
     fn sickness(&self) -> Option<String> {

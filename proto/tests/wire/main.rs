@@ -1,22 +1,17 @@
 //! Golden bytes of the protocol. Each case is a message in hexadecimal, and its meaning for this build.
 //!
-//! The bytes in `released_*` were written by 0.3.0, and cover each variant of each type that a request or an answer can
-//! contain. Never change them. A meaning may change only where a type is renamed, or gains a field.
+//! `requests` and `answers` cover each variant of each type. Nodes also store some of these types, so never change the bytes.
+//! A meaning may change only where a type is renamed, or gains a field.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::error::Error as StdError;
 
-use duet_proto::{
-    Error, Problem, ProblemKind, Request, Response, frame,
-    wire::{self, ReplyFormat},
-};
+use duet_proto::{Error, Problem, ProblemKind, frame, wire};
 use goldenscript::{Command, Context, Runner};
 
-/// Runs `request BYTES` and `answer BYTES` in one version of the protocol.
-struct Codec {
-    version: u32,
-}
+/// Runs `request BYTES` and `answer BYTES`.
+struct Codec;
 
 impl Runner for Codec {
     type Command = Command;
@@ -26,50 +21,42 @@ impl Runner for Codec {
         let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
         let bytes = Vec::from_iter((0..digits.len()).step_by(2).map(byte));
         match command.name.as_str() {
-            "request" => Ok(self.request(&bytes)?),
-            "answer" => Ok(self.answer(&bytes)?),
+            "request" => Ok(request(&bytes)?),
+            "answer" => Ok(answer(&bytes)?),
             other => Err(format!("unknown command {other}").into()),
         }
     }
 }
 
-impl Codec {
-    fn request(&self, bytes: &[u8]) -> Result<String, Error> {
-        let frame = wire::decode_request(self.version, bytes)?;
-        let encode = |version| wire::encode_request(version, frame.reply.id, frame.timeout_ms, &frame.request);
-        assert_eq!(encode(self.version)?, bytes, "a client must send the same bytes");
+fn request(bytes: &[u8]) -> Result<String, Error> {
+    let frame = wire::decode_request(bytes)?;
+    assert_eq!(
+        wire::encode_request(frame.id, frame.timeout_ms, &frame.request),
+        bytes,
+        "a client must send the same bytes"
+    );
+    Ok(format!("{:?}", frame.request))
+}
 
-        let forwarded: Request = wire::decode_request(frame::VERSION, &encode(frame::VERSION)?)?.request;
-        assert_eq!(forwarded, frame.request, "the current version must carry all of it");
-
-        let first = (1..).find(|version| encode(*version).is_ok()).unwrap();
-        Ok(format!("from version {first} on: {forwarded:?}"))
-    }
-
-    fn answer(&self, bytes: &[u8]) -> Result<String, Error> {
-        let (id, response) = wire::decode_response(self.version, bytes)?;
-        let encode = |version| ReplyFormat::new(version, id).encode(response.clone());
-        assert_eq!(encode(self.version), bytes, "a node must send the same bytes");
-
-        let forwarded: Response = wire::decode_response(frame::VERSION, &encode(frame::VERSION))?.1;
-        assert_eq!(forwarded, response, "the current version must carry all of it");
-        Ok(format!("{response:?}"))
-    }
+fn answer(bytes: &[u8]) -> Result<String, Error> {
+    let (id, response) = wire::decode_response(bytes)?;
+    assert_eq!(wire::encode_response(id, &response), bytes, "a node must send the same bytes");
+    Ok(format!("{response:?}"))
 }
 
 #[test]
-fn released_requests() {
-    goldenscript::run(&mut Codec { version: 4 }, "tests/wire/released_requests").unwrap();
+fn requests() {
+    goldenscript::run(&mut Codec, "tests/wire/requests").unwrap();
 }
 
 #[test]
-fn released_answers() {
-    goldenscript::run(&mut Codec { version: 4 }, "tests/wire/released_answers").unwrap();
+fn answers() {
+    goldenscript::run(&mut Codec, "tests/wire/answers").unwrap();
 }
 
 #[test]
-fn version_5() {
-    goldenscript::run(&mut Codec { version: 5 }, "tests/wire/version_5").unwrap();
+fn options() {
+    goldenscript::run(&mut Codec, "tests/wire/options").unwrap();
 }
 
 #[test]

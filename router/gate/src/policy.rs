@@ -1,6 +1,6 @@
 //! What the gate needs of the catalog.
 
-use duet_proto::{Level, NamespaceId, NamespaceName, NamespacePolicy, RightsTable};
+use duet_proto::{NamespaceId, NamespaceName, NamespacePolicy, RightsTable};
 
 /// The catalog as of one moment.
 pub trait Policy: Send + Sync + 'static {
@@ -24,11 +24,6 @@ pub trait Policy: Send + Sync + 'static {
         1
     }
 
-    /// Returns the feature level of the cluster.
-    fn level(&self) -> Level {
-        Level::NEWEST
-    }
-
     /// Returns the rights table of the cluster.
     fn cluster(&self) -> Option<&RightsTable> {
         self.rights_table(NamespaceId::SYSTEM)
@@ -44,8 +39,7 @@ pub trait Policy: Send + Sync + 'static {
         false
     }
 
-    /// Returns the secret part of the key that signs tokens for a namespace. It changes when the tokens must end. Below
-    /// feature level 4, it is empty.
+    /// Returns the secret part of the key that signs tokens for a namespace. It changes when the tokens must end.
     fn token_secret(&self, _: &NamespaceName) -> Vec<u8> {
         Vec::new()
     }
@@ -67,6 +61,6 @@ pub enum Planted {
     NoWriteWindow,
     /// Derives the session of an idempotency key before the node has the secret of the cluster.
     KeysWithoutSecret,
-    /// Shows the switches of an open namespace only to a client with a grant, as 0.3.0 does.
+    /// Shows the switches of an open namespace only to a client with a grant.
     SwitchesNeedGrants,
 }

@@ -53,7 +53,7 @@ impl Runner for Codec {
 
 fn show<T: CatalogRecord + Debug>(bytes: &[u8]) -> Result<String, EntryError> {
     let record: T = decode(bytes)?;
-    assert_eq!(encode(&record), bytes, "a released node must get the same bytes");
+    assert_eq!(encode(&record), bytes, "the bytes must stay the same");
     Ok(format!("{record:?}"))
 }
 

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `records`, `keys`, `encoding` | the entries, their keys and their bytes |
 //! | `locks` | the entry with the locks of a namespace that has ended |
-//! | `released_settings` | the five keys that have the settings of a namespace below feature level 5 |
+//! | `old_settings` | the five keys that have the settings of a namespace below feature level 5 |
 //! | `view` | [`View`]: the catalog as a node knows it |
 //! | `plan` | the transactions that change the catalog: administration, members, switches, feature levels |
 //!
@@ -15,9 +15,9 @@ mod encoding;
 mod golden;
 mod keys;
 mod locks;
+mod old_settings;
 pub(crate) mod plan;
 mod records;
-mod released_settings;
 mod view;
 
 pub(crate) use self::{

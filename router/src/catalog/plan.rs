@@ -21,14 +21,13 @@ pub(crate) mod teams;
 use std::collections::BTreeSet;
 
 use duet_proto::{
-    Admin, Change, Compare, Error, Expect, Level, Mode, Mutation, NamespaceId, NamespaceName, NodeId, NodePhase, Op,
+    Admin, Change, Compare, Error, Expect, Mode, Mutation, NamespaceId, NamespaceName, NodeId, NodePhase, Op,
     Resource, RightsChange, Stamp, limits, revision, snapshot::Replication,
 };
 pub(crate) use members::{MAX_EARLIER, MembershipReport, report_membership, waits_for_others};
 pub(crate) use nodes::{Registration, Started, another_disk, register};
 pub(crate) use switch::{ReplicaReport, ReportTime, advance_switch, late_writes_delivered, other_mode};
 
-use super::Secret;
 use crate::catalog::{
     CatalogRecord, Counters, Entry, Key, LastRevision, NamespaceRecord, NamespaceState, View, decode, encode,
 };
@@ -157,11 +156,6 @@ impl Plan {
         self.put(Key::Revision(namespace), &LastRevision { revision })
     }
 
-    /// Creates the secret of the cluster.
-    fn create_secret(self, secret: &Secret) -> Plan {
-        self.replace(Key::Secret, None, secret)
-    }
-
     /// Deletes the entries that belong to the id of a namespace.
     fn delete_settings(self, id: NamespaceId) -> Plan {
         [Key::Revision, Key::Settings, Key::History, Key::Rights, Key::DiskQuota, Key::Policy]
@@ -178,9 +172,6 @@ impl Plan {
 /// Plans a request of an administrator. Some requests change nothing. `wall_ms` is the time in
 /// milliseconds since 1970, and the nodes in `away` do not answer.
 pub(crate) fn plan(view: &View, admin: &Admin, wall_ms: u64, away: &[NodeId]) -> Result<Plan, Error> {
-    if admin.is_placement() {
-        level::needs(view, Level::PLACEMENT, "moves of replicas")?;
-    }
     match admin {
         Admin::CreateNamespace { name, mode, replicas, members, copies } => {
             let new = NewNamespace { mode: *mode, replicas: *replicas, members, copies: *copies };
@@ -264,7 +255,7 @@ fn create(
     }
     let next = counters(view)?;
     check(Resource::Namespaces, user_namespaces(view) + 1, limits::NAMESPACES)?;
-    let automatic = members.is_empty() && view.cluster_level().level >= Level::PLACEMENT;
+    let automatic = members.is_empty();
     let members = match (replicas, members) {
         (Some(n), named) if !named.is_empty() && n as usize != named.len() => {
             return Err(invalid(format!(
@@ -287,7 +278,7 @@ fn create(
     let plan = plan.replace(Key::Next, Some(next), &after).replace(Key::Namespace(name.clone()), None, &record);
     let plan = settings::store_first(plan, view, name, record.id, automatic);
     // All members then count from the first write on. The founders of a strong group look at `reached` themselves.
-    let counts = mode == Mode::Strong && view.cluster_level().level >= Level::REVISIONS;
+    let counts = mode == Mode::Strong;
     let reached = if mode == Mode::Strong { 0 } else { view.reached(name) };
     // The founders of a namespace that exists may still need its entry.
     let unused = view.reached.iter().filter(|(other, _)| *other != name && view.namespace(other).is_none());
@@ -394,11 +385,9 @@ pub(crate) fn last_revision(
 /// Returns whether the revisions of a namespace must not be used again after its deletion. Only clients of a namespace with a
 /// history know a place by its revision alone.
 fn remembers(view: &View, name: &NamespaceName, record: &NamespaceRecord) -> bool {
-    let level = view.cluster_level().level;
     // Clients of etcd also use eventual namespaces, which need no history.
     let has_times = record.mode == Mode::Eventual || view.last_revision(name) >= revision::FIRST;
-    level >= Level::CLOCKS && view.settings_of(record.id).history().is_some()
-        || level >= Level::SAFEGUARDS && has_times
+    view.settings_of(record.id).history().is_some() || has_times
 }
 
 /// Returns whether the deletion of a namespace waits for the replica of this node.
@@ -427,10 +416,8 @@ fn mark_deleted(plan: Plan, view: &View, name: &NamespaceName, entry: &Entry<Nam
 fn remember_revisions(plan: Plan, view: &View, name: &NamespaceName, entry: &Entry<NamespaceRecord>) -> Plan {
     let last = view.last_revision(name).max(view.reached(name));
     let revision = match entry.record.mode {
-        Mode::Eventual if view.cluster_level().level >= Level::SAFEGUARDS => {
-            revision::above(last, entry.stamp.hlc.millis())
-        }
-        _ => last + REVISION_GAP,
+        Mode::Eventual => revision::above(last, entry.stamp.hlc.millis()),
+        Mode::Strong => last + REVISION_GAP,
     };
     plan.put(Key::Reached(name.clone()), &LastRevision { revision })
 }

@@ -173,10 +173,10 @@ pub struct Extension {
     pub restored: Option<Restored>,
     /// Its latest recoveries, in order.
     pub recoveries: Vec<Recovered>,
-    /// The dead nodes that have lost their replica, each with the member in its place. It needs feature level 5, and has a section of its own.
+    /// The dead nodes that have lost their replica, each with the member in its place. It has a section of its own.
     #[serde(skip)]
     pub displaced: BTreeMap<NodeId, NodeId>,
-    /// The epochs in `owed` whose successor began with every acknowledged write. It needs feature level 5, and has a section of its own.
+    /// The epochs in `owed` whose successor began with every acknowledged write. It has a section of its own.
     #[serde(skip)]
     pub drained: BTreeSet<Epoch>,
 }
@@ -199,7 +199,7 @@ pub struct Reservation {
     pub ids: u32,
     /// The time of its beginning, in milliseconds since 1970.
     pub began_ms: u64,
-    /// Whether the saved leases cannot be renewed. It needs feature level 5, and is stored in that section.
+    /// Whether the saved leases cannot be renewed. It is stored in that section.
     #[serde(skip)]
     pub bars_leases: bool,
 }

@@ -8,8 +8,8 @@ use std::{
 use bytes::Bytes;
 use duet_gate::Policy;
 use duet_proto::{
-    DefaultQuota, Level, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NamespaceSettings, NodeId,
-    NodeInfo, NodePhase, Phase, RightsTable, Safeguards, Stamp,
+    DefaultQuota, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NamespaceSettings, NodeId, NodeInfo,
+    NodePhase, Phase, RightsTable, Safeguards, Stamp,
     enrolment::{EnrolledKey, Fingerprint, Invitation},
     recovery::Generation,
 };
@@ -18,7 +18,7 @@ use imbl::OrdMap;
 use super::{
     BuildRecord, CatalogRecord, ClusterLevel, Counters, EntryError, HeldLocks, Key, LastRevision, NamespaceRecord,
     NamespaceState, NodePlacement, NodeRecord, NodeState, Predecessor, Reservation, Secret, decode,
-    released_settings::{self, ReleasedSettings},
+    old_settings::{self, OldSettings},
 };
 
 /// An entry with the version of its key. Transactions compare the version before they change the
@@ -52,10 +52,10 @@ pub struct View {
     pub by_id: OrdMap<NamespaceId, NamespaceName>,
     /// The revisions with which the last strong epochs ended.
     pub revisions: OrdMap<NamespaceId, Entry<LastRevision>>,
-    /// The records of settings, from feature level 5 on.
+    /// The records of settings.
     pub(crate) settings: OrdMap<NamespaceId, Entry<NamespaceSettings>>,
     /// The settings of the namespaces without such a record.
-    pub(crate) released: ReleasedSettings,
+    pub(crate) old_settings: OldSettings,
     /// For the names of deleted namespaces, a revision that none of them has reached. The next one begins there.
     pub reached: OrdMap<NamespaceName, Entry<LastRevision>>,
     /// The feature level of the cluster. `None` means the first level.
@@ -68,15 +68,15 @@ pub struct View {
     pub balance_held: bool,
     /// The running restores, by their first reserved id.
     pub restores: OrdMap<NamespaceId, Entry<Reservation>>,
-    /// The replaced namespaces whose end is not confirmed yet, from feature level 5 on.
+    /// The replaced namespaces whose end is not confirmed yet.
     pub predecessors: OrdMap<NamespaceName, Entry<Predecessor>>,
-    /// The locks of deleted and replaced namespaces, from feature level 5 on.
+    /// The locks of deleted and replaced namespaces.
     pub held_locks: OrdMap<NamespaceName, Entry<HeldLocks>>,
-    /// The invitations, by the fingerprints of their secrets, from feature level 5 on.
+    /// The invitations, by the fingerprints of their secrets.
     pub invitations: OrdMap<Fingerprint, Entry<Invitation>>,
     /// The names of the administrators who have created them, from feature level 6 on.
     pub inviters: OrdMap<Fingerprint, Entry<String>>,
-    /// The keys whose certificates the cluster renews or has renewed, from feature level 5 on.
+    /// The keys whose certificates the cluster renews or has renewed.
     pub enrolled: OrdMap<Fingerprint, Entry<EnrolledKey>>,
     /// The time of the last complete snapshot, in milliseconds since 1970.
     pub last_snapshot: Option<Entry<u64>>,
@@ -88,7 +88,7 @@ pub struct View {
     pub default_quotas: Option<Entry<Vec<DefaultQuota>>>,
     /// The safeguards of namespaces. Those of the catalog's namespace concern the rights table of the cluster.
     pub safeguards: OrdMap<NamespaceName, Entry<Safeguards>>,
-    /// The secret of the cluster, from feature level 4 on.
+    /// The secret of the cluster.
     pub secret: Option<Entry<Secret>>,
     /// The number of changes of rights tables, policies, safeguards and the ids of names that this view has seen.
     pub policy_revision: u64,
@@ -113,7 +113,7 @@ impl View {
 
         let id = self.namespace_of(&key);
         for id in id_before.filter(|before| Some(*before) != id).into_iter().chain(id) {
-            released_settings::rejoin(self, id);
+            old_settings::rejoin(self, id);
         }
         let is_policy =
             matches!(key, Key::Rights(_) | Key::Settings(_) | Key::Policy(_) | Key::Safeguards(_) | Key::Secret);
@@ -148,9 +148,9 @@ impl View {
             Key::Reached(name) => set_in(&mut self.reached, name, value),
             Key::Safeguards(name) => set_in(&mut self.safeguards, name, value),
             Key::Settings(id) => set_in(&mut self.settings, id, value),
-            Key::History(id) => set_in(&mut self.released.histories, id, value),
-            Key::Policy(id) => set_in(&mut self.released.policies, id, value),
-            Key::DiskQuota(id) => set_in(&mut self.released.disk_quotas, id, value),
+            Key::History(id) => set_in(&mut self.old_settings.histories, id, value),
+            Key::Policy(id) => set_in(&mut self.old_settings.policies, id, value),
+            Key::DiskQuota(id) => set_in(&mut self.old_settings.disk_quotas, id, value),
             Key::Revision(id) => set_in(&mut self.revisions, id, value),
             Key::Restore(first) => set_in(&mut self.restores, first, value),
             Key::Predecessor(name) => set_in(&mut self.predecessors, name, value),
@@ -234,10 +234,10 @@ impl View {
     pub fn settings_of(&self, id: NamespaceId) -> &NamespaceSettings {
         static DEFAULT: LazyLock<Arc<NamespaceSettings>> = LazyLock::new(Arc::default);
         let stored = self.settings.get(&id).map(|entry| &entry.record);
-        stored.or_else(|| self.released.joined.get(&id)).unwrap_or(&DEFAULT)
+        stored.or_else(|| self.old_settings.joined.get(&id)).unwrap_or(&DEFAULT)
     }
 
-    /// Returns the time of the last change of a namespace's settings, if that was at feature level 5 or later.
+    /// Returns the time of the last change of a namespace's settings, if they have one record.
     #[must_use]
     pub fn settings_changed_ms(&self, id: NamespaceId) -> Option<u64> {
         self.settings.get(&id).map(|entry| entry.stamp.hlc.millis())
@@ -268,7 +268,7 @@ impl View {
         Safeguards { pinned, ..self.stored_safeguards(name) }
     }
 
-    /// Returns the entry with the safeguards. From feature level 5 on, it lacks the pin.
+    /// Returns the entry with the safeguards. Its pin counts only among the old settings.
     pub(super) fn stored_safeguards(&self, name: &NamespaceName) -> Safeguards {
         self.safeguards.get(name).map(|entry| *entry.record).unwrap_or_default()
     }
@@ -378,10 +378,6 @@ impl Policy for View {
 
     fn nodes(&self) -> u32 {
         self.active().count() as u32
-    }
-
-    fn level(&self) -> Level {
-        self.cluster_level().level
     }
 
     fn is_restoring(&self, name: &NamespaceName) -> bool {

@@ -13,8 +13,6 @@ pub(crate) struct Facts {
     pub(crate) nodes: Nodes,
     /// All namespaces except the catalog.
     pub(crate) namespaces: Vec<Namespace>,
-    /// Whether all nodes keep their late writes when they lose their place as members.
-    pub(crate) keeps_late_writes: bool,
 }
 
 /// The nodes that have started at least once.

@@ -80,7 +80,6 @@ pub(super) fn slots(namespace: &Namespace) -> u64 {
 struct Planner<'a> {
     namespaces: &'a [Namespace],
     horizon: Horizon,
-    keeps_late_writes: bool,
     /// The weight of one request per second, in bytes.
     request_weight: f64,
     shares: BTreeMap<NodeId, Share<'a>>,
@@ -127,7 +126,6 @@ impl<'a> Planner<'a> {
         let mut planner = Planner {
             namespaces: &facts.namespaces,
             horizon,
-            keeps_late_writes: facts.keeps_late_writes,
             request_weight: bytes as f64 / load.max(BUSY_LOAD * facts.nodes.len() as u64) as f64,
             shares: facts.nodes.iter().map(share).collect(),
             slots: 0,
@@ -175,7 +173,7 @@ impl<'a> Planner<'a> {
 
     /// Returns whether a member may leave. One with late writes delivers them first, unless it is lost.
     fn is_movable(&self, namespace: &Namespace, member: &Share<'_>) -> bool {
-        !namespace.record.is_owed(member.id) || self.keeps_late_writes && member.node.is_lost()
+        !namespace.record.is_owed(member.id) || member.node.is_lost()
     }
 
     /// Returns whether a namespace is ready for one more member. A cluster that is simply small has no move to wait for.

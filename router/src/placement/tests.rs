@@ -28,10 +28,7 @@ impl Model {
             ..Node::default()
         };
         let nodes = (1..).map(NodeId).zip(zones.chars().map(node)).collect();
-        Model {
-            facts: Facts { nodes, namespaces: Vec::new(), keeps_late_writes: true },
-            rng: ChaCha8Rng::seed_from_u64(seed),
-        }
+        Model { facts: Facts { nodes, namespaces: Vec::new() }, rng: ChaCha8Rng::seed_from_u64(seed) }
     }
 
     fn node(&mut self, id: u32) -> &mut Node {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duet_gate::Policy;
-use duet_proto::{Admin, Error, Level, NamespaceId, Phase, Requester, Response, planted_bug};
+use duet_proto::{Admin, Error, NamespaceId, Phase, Requester, Response, planted_bug};
 use tokio::time::{Instant, timeout_at};
 
 use super::{RouterState, audit, monitor, voters};
@@ -12,8 +12,8 @@ use crate::catalog::{
     plan::{self, Goal},
 };
 
-/// The time in which a new cluster reaches the feature level of its build.
-const FIRST_LEVELS: Duration = Duration::from_secs(3);
+/// The time in which a new cluster gets its first signer.
+const FIRST_SIGNER: Duration = Duration::from_secs(6);
 
 /// Plans a change and executes it. If the view was behind, plans again. `id` is the only namespace that it may change.
 pub(super) async fn change(
@@ -67,21 +67,10 @@ async fn await_own_work(router: &RouterState, admin: &Admin, deadline: Instant) 
     let now = Instant::now();
     let half = deadline.saturating_duration_since(now) / 2;
     match admin {
-        // Otherwise the first namespace of a new cluster could have fixed members, and ignore zones.
-        Admin::CreateNamespace { members, .. }
-            if members.is_empty() && router.config.build.supports(Level::PLACEMENT) =>
-        {
-            let is_settled = |view: &View| {
-                view.namespaces.len() > 1
-                    || view.cluster_level().held
-                    || view.cluster_level().level >= Level::PLACEMENT
-            };
-            router.catalog.view.until(now + half.min(FIRST_LEVELS + 10 * router.catalog.margin()), is_settled).await;
-        }
         // The first node of a new cluster is about to report that it signs.
         Admin::Enrolment(_) => {
             let has_signer = |view: &View| !plan::enrolment::signers(view).is_empty();
-            router.catalog.view.until(now + half.min(2 * FIRST_LEVELS), has_signer).await;
+            router.catalog.view.until(now + half.min(FIRST_SIGNER), has_signer).await;
         }
         Admin::SwitchMode { name, .. } => {
             let is_moved = |view: &View| {

@@ -65,8 +65,8 @@ enum Message {
     May { start: Started, blank: Founders },
     /// The receiver may found the cluster, together with these nodes.
     Found(Founders),
-    /// The node with this start may join.
-    Join(Started),
+    /// Follows `Join` if the sender runs 0.4.0, and is ignored.
+    BareJoin(Started),
     /// The node with this start may never take part, for this reason.
     Never(Started, String),
     /// From a node that has a replica of the catalog and hears no leader: does it still belong to
@@ -75,14 +75,14 @@ enum Message {
     /// The node with this start no longer belongs to the cluster. This is not `Never`, because a
     /// delayed `Never` may date from the time when a founder was blank.
     Gone(Started, String),
-    /// The load of some namespaces. Only builds of feature level 3 send or use it.
-    Load(Vec<(u32, u64)>),
-    /// The sender's state in a short attempt to switch. From feature level 4 on.
+    /// Not sent any more. It keeps the numbers of the later variants.
+    Retired,
+    /// The sender's state in a short attempt to switch.
     Report(Box<DirectReport>),
-    /// A call, or its answer. From feature level 4 on.
+    /// A call, or its answer.
     Call(calls::Message),
-    /// Like `Join`, with the founding of the cluster. `Join` follows it, for released builds.
-    JoinFounded(Started, Founding),
+    /// The node with this start may join the cluster with this founding.
+    Join(Started, Founding),
 }
 
 /// The knowledge of a founder without a catalog about the other founders.
@@ -165,11 +165,10 @@ pub(crate) async fn wait(router: &RouterState, link: &mut PeerLink) -> Result<Op
             Ok(Message::Found(founders)) if founders.get(&me) == Some(&start.disk) => {
                 return store_founders(router, founders).await;
             }
-            Ok(Message::JoinFounded(to, founding)) if to == start => {
+            Ok(Message::Join(to, founding)) if to == start => {
                 identity::bind(router, founding, Batch::new()).await.map_err(|error| router.fatal(&error.into()))?;
                 return Ok(None);
             }
-            Ok(Message::Join(to)) if to == start => return Ok(None),
             Ok(Message::Never(to, why)) if to == start => return Err(refuse(router, why).await),
             Ok(_) => {}
             Err(error) => tracing::debug!(%from, %error, "cannot read a message from a peer"),
@@ -224,6 +223,8 @@ pub(crate) async fn answer(router: &RouterState, founders: &Founders, mut link: 
                 _ => continue,
             },
             Ok(Message::Gone(to, why)) if to == start => return refuse(router, why).await,
+            // Closed replicas would look like missing ones.
+            Ok(Message::Call(_)) if !router.barrier.is_open() => continue,
             Ok(Message::Call(message)) if open_calls.len() < limits::IN_FLIGHT => {
                 open_calls.push(calls::receive(router, from, message));
                 continue;
@@ -235,11 +236,6 @@ pub(crate) async fn answer(router: &RouterState, founders: &Founders, mut link: 
 
             _ => continue,
         };
-        if let Message::Join(start) = &answer
-            && let Some(founding) = identity::current(router).founding
-        {
-            let _ = link.out.try_send((Some(from), frame::encode(&Message::JoinFounded(start.clone(), founding))));
-        }
         // The open calls may hold all room in the channel, and only this loop polls them. The node asks again.
         let _ = link.out.try_send((Some(from), frame::encode(&answer)));
     }
@@ -265,7 +261,9 @@ fn admit(router: &RouterState, founders: &Founders, from: NodeId, start: Started
         // disk is an old copy.
         (Registration::Unknown, Some(disk)) if *disk == start.disk => Ok(Message::Found(founders.clone())),
         (_, Some(_)) => Ok(Message::Never(start, plan::another_disk(from))),
-        (Registration::Done, None) => Ok(Message::Join(start)),
+        (Registration::Done, None) => {
+            identity::current(router).founding.map(|founding| Message::Join(start, founding)).ok_or(None)
+        }
         (Registration::Due(plan), None) => Err(Some(plan)),
         (Registration::Unknown, None) => Err(None),
     }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use duet_gate::{describe, describe_default_quota, describe_setting, escaped, lines};
 use duet_proto::{
-    Admin, Error, Level, Mutation, NamespaceName, Op, Requester,
+    Admin, Error, Mutation, NamespaceName, Op, Requester,
     audit::{self, AuditEvent},
     planted_bug,
 };
 use tokio::time::{Instant, sleep};
 
-use super::{RouterState, reconcile::PLAN_TIMEOUT};
+use super::{RouterState, reconcile::PLAN_TIMEOUT, upgrade::barrier::has_audit_log};
 use crate::catalog::{
     Key, View,
     plan::{Goal, Plan},
@@ -43,7 +43,7 @@ pub(super) fn transaction(router: &RouterState, plan: &Plan, asked: Option<(&Req
         }
     );
 
-    if !exists(&view) {
+    if !has_audit_log(&view) {
         return Some(op);
     }
     let Some((requester, admin)) = asked else { return with_entries(plan, vec![own_step(router, &view, plan)]) };
@@ -66,11 +66,6 @@ fn own_step(router: &RouterState, view: &View, plan: &Plan) -> AuditEvent {
         _ => (None, "register node"),
     };
     router.gate().event(&Requester::node(router.config.me), name.as_ref(), action)
-}
-
-/// Returns whether the feature level of the cluster has an audit log.
-pub(super) fn exists(view: &View) -> bool {
-    view.cluster_level().level >= Level::TEAMS
 }
 
 /// Returns the entry for a decision of this node.
@@ -155,7 +150,7 @@ pub(super) async fn write_refusals(router: &RouterState) -> Error {
     loop {
         for events in router.gate().refusals().await.chunks(ENTRIES_AT_ONCE) {
             let op = entries(events);
-            while exists(&router.view()) {
+            loop {
                 let written = router.catalog.commit(op.clone(), Instant::now() + PLAN_TIMEOUT).await;
                 sleep(PAUSE).await;
                 match written {

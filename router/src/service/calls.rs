@@ -1,4 +1,4 @@
-//! Calls between the routers of two nodes, from feature level 4 on. A call can be lost, so each one has a deadline.
+//! Calls between the routers of two nodes. A call can be lost, so each one has a deadline.
 
 use std::{
     collections::BTreeMap,
@@ -45,9 +45,9 @@ pub(super) enum Question {
     /// Asks which entries of the sender's list the node lacks.
     OfferConflicts(NamespaceId, Vec<(ConflictId, Version)>),
     TakeConflicts(NamespaceId, Vec<Listed>),
-    /// Asks for the replicas that have survived. Only builds that support feature level 5 answer.
+    /// Asks for the replicas that have survived.
     Remains,
-    /// Asks for the number of deferred writes that wait. Only builds that support feature level 5 answer this and the later ones.
+    /// Asks for the number of deferred writes that wait.
     Waiting(NamespaceName),
     /// Asks for the epoch and the version of a namespace in the node's view.
     Version(NamespaceId),

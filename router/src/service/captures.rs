@@ -17,6 +17,7 @@ use duet_proto::{
     Boot, Consistency, DataRequest, Epoch, EpochId, Error, KeyRange, Meta, Mode, NamespaceName, NodeId, Op,
     ScanLimit, Token, frame, planted_bug, snapshot::Capture,
 };
+use duet_snapshot::block;
 use duet_store::StoreError;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -178,25 +179,29 @@ fn capture(
 }
 
 /// Returns a block, and the cursor of the next one.
-pub(super) async fn read(
-    router: &RouterState,
-    cursor: &[u8],
-    mut with_answers: bool,
-) -> Result<(Bytes, Option<Bytes>), Error> {
+pub(super) async fn read(router: &RouterState, cursor: &[u8]) -> Result<(Bytes, Option<Bytes>), Error> {
     let (boot, number, from): (Boot, u64, Cursor) = frame::decode(cursor)?;
     let ended =
         || Error::Compacted { why: "the node no longer keeps the moment of this snapshot".into(), first: None };
     let mut export =
         router.replicas.captures.get(number).filter(|_| boot == router.config.start.boot).ok_or_else(ended)?;
     planted_bug!(router, SnapshotsOfManyMoments, Arc::make_mut(&mut export).store = router.strong.store().snapshot());
-    planted_bug!(router, AnswersNotSaved, with_answers = false);
-    // Programs of 0.3.0 cannot read provisional deadlines. They get those of the wall clock, as from their own nodes.
-    let fixes_deadlines = !with_answers || router.has_planted(crate::Planted::SavesWallDeadlines);
-    let ttls_begin_ms = fixes_deadlines.then(|| router.clock.latest_ms());
-    let reading = storage::off_thread(router, move |_| export.block(&from, with_answers, ttls_begin_ms));
-    let (block, next) = reading.await?;
+    let ttls_begin_ms = router.has_planted(crate::Planted::SavesWallDeadlines).then(|| router.clock.latest_ms());
+    let (mut block, next) = storage::off_thread(router, move |_| export.block(&from, ttls_begin_ms)).await?;
+    planted_bug!(router, AnswersNotSaved, block = without_answers(&block));
     if next.is_none() {
         router.replicas.captures.open.lock().remove(&number);
     }
     Ok((block, next.map(|next| frame::encode(&(boot, number, next)))))
+}
+
+/// Serves only a planted bug.
+fn without_answers(block: &Bytes) -> Bytes {
+    let mut builder = block::Builder::default();
+    for row in
+        block::decode(block).iter().flatten().filter(|row| !matches!(row, duet_proto::snapshot::Row::Answer(_)))
+    {
+        builder.push(row).ok();
+    }
+    builder.finish().unwrap_or_default()
 }

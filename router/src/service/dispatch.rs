@@ -8,8 +8,8 @@
 use std::{sync::Arc, time::Duration};
 
 use duet_proto::{
-    Answer, Consistency, DataRequest, Epoch, EpochId, Error, Hlc, Level, Mode, NamespaceId, NamespaceName, Op,
-    QuorumView, Stage, Token, deferred::Replay, planted_bug,
+    Answer, Consistency, DataRequest, Epoch, EpochId, Error, Hlc, Mode, NamespaceId, NamespaceName, Op, QuorumView,
+    Stage, Token, deferred::Replay, planted_bug,
 };
 use duet_store::{Standing, stages};
 use tokio::time::{Instant, timeout_at};
@@ -157,7 +157,7 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
             return Ok(answer);
         }
         let time = request.options.complete_before;
-        if time > Hlc::ZERO && view.cluster_level().level >= Level::TAGGED {
+        if time > Hlc::ZERO {
             let _stage = stages::enter(Stage::Replicas);
             let all = Box::pin(read_quorum::all_writes_before(router, &record, time, deadline)).await?;
             token.get_or_insert_with(|| all.clone()).join(&all);
@@ -198,9 +198,6 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
         options: request.options.clone(),
         ..*request
     });
-    if view.cluster_level().level < Level::TAGGED {
-        copy.options.key_owner = None;
-    }
     copy.options.awaits_second_copy = awaits_second_copy(router, &view, &record, request);
     let mut answer = if has_freshness {
         Box::pin(freshness::read(router, &record, copy, deadline)).await?
@@ -216,9 +213,7 @@ async fn attempt(router: &RouterState, request: &DataRequest, deadline: Instant)
     if let Some(age) = age_of_reads {
         sessions::add_reads(&mut answer, age);
     }
-    if view.cluster_level().level >= Level::FINAL_DELETES {
-        answer.meta.used_types = sessions::uses_types(&request.op, &answer);
-    }
+    answer.meta.used_types = sessions::uses_types(&request.op, &answer);
     Ok(answer)
 }
 

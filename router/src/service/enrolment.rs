@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use duet_proto::{
-    Error, Level, Requester,
+    Error, Requester,
     audit::AuditEvent,
     enrolment::{EnrolmentAdmin, Enrolments, Fingerprint, KeyOwner, Signer},
     planted_bug,
@@ -151,7 +151,7 @@ impl KeyRegistry<'_> {
         }
 
         let deadline = Instant::now() + PLAN_TIMEOUT;
-        router.catalog.needs(Level::TAGGED, "certificates that renew themselves", deadline).await?;
+        router.barrier.pass(&router.catalog, deadline).await?;
         audit::change(router, self.event(None, "enrol key", detail), deadline, |view| Ok(plan(view))).await
     }
 

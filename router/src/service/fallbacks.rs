@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     catalog::{NamespaceRecord, View},
-    export::{Cursor, Export, has_answers},
+    export::{Cursor, Export},
     fallback::{self, Fallback},
 };
 
@@ -145,12 +145,11 @@ async fn store(router: &RouterState, mut copy: Fallback, export: Arc<Export>) ->
     let mut batch = fallback::deletion(namespace);
     let mut next = Some(Cursor::START);
     let mut blocks = 0;
-    let with_answers = has_answers(&router.view());
     while let Some(cursor) = next {
         // The namespaces take turns, so the node has only one block in memory.
         let _turn = router.replicas.block_turn.lock().await;
         let export = export.clone();
-        let (block, after) = storage::off_thread(router, move |_| export.block(&cursor, with_answers, None)).await?;
+        let (block, after) = storage::off_thread(router, move |_| export.block(&cursor, None)).await?;
         check_space(router, block.len() as u64)?;
 
         fallback::put_block(&mut batch, namespace, blocks, &block);

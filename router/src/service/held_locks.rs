@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use duet_engine_strong::machine::{MachineError, image::Image};
 use duet_proto::{
-    Action, DataRequest, EpochId, Error, Expiry, LeaseChange, Level, Lifetime, NamespaceId, NamespaceName, NodeId,
-    Op, planted_bug,
+    Action, DataRequest, EpochId, Error, Expiry, LeaseChange, Lifetime, NamespaceId, NamespaceName, NodeId, Op,
+    planted_bug,
     readable::{quoted, span},
 };
 use duet_store::{StoreError, read_record};
@@ -59,9 +59,6 @@ pub(super) async fn note(router: &RouterState, view: &View, id: NamespaceId) -> 
 
 /// Returns the name of a namespace whose successor still waits for the members.
 fn ending_name(view: &View, id: NamespaceId) -> Option<&NamespaceName> {
-    if view.cluster_level().level < Level::TAGGED {
-        return None;
-    }
     match view.by_id(id) {
         Some((name, record)) => matches!(record.state, NamespaceState::Deleting { .. }).then_some(name),
         None => view.predecessors.iter().find(|(_, entry)| entry.record.id == id).map(|(name, _)| name),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use duet_proto::{
-    Boot, Level, NamespaceName,
+    Boot, NamespaceName,
     founding::{ClusterIdentity, Founding},
     planted_bug,
 };
@@ -39,14 +39,13 @@ pub(super) fn publish(router: &RouterState) {
     }
 }
 
-/// Returns the identity. A released build has left it in the list of founders, or in the catalog.
+/// Returns the identity. Releases up to 0.3.0 have left it in the list of founders, or in the catalog.
 pub(super) fn current(router: &RouterState) -> ClusterIdentity {
     let view = router.view();
     let started = view.nodes.iter().filter(|(_, entry)| entry.record.boot > Boot(0));
     let mut disks = BTreeMap::from_iter(started.map(|(node, entry)| (*node, entry.record.disk)));
 
     let stored = router.founding.0.lock().clone();
-    let is_new = stored.as_ref().is_some_and(|founding| founding.0.contains_key(&router.config.me));
     let of_founders = || router.config.start.founders.as_ref().map(Founding::from);
     let of_catalog = || {
         let founders = &view.namespace(&NamespaceName::system())?.record.initial;
@@ -58,6 +57,5 @@ pub(super) fn current(router: &RouterState) -> ClusterIdentity {
         disks.extend(disk.map(|disk| (*node, disk)));
     }
     let founded_ms = view.secret.as_ref().map_or(0, |secret| secret.stamp.hlc.millis());
-    let excludes_released = view.cluster_level().level >= Level::TAGGED;
-    ClusterIdentity { founding, disks, is_new, founded_ms, excludes_released }
+    ClusterIdentity { founding, disks, founded_ms }
 }

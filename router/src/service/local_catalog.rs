@@ -1,17 +1,14 @@
 //! This node's access to the catalog: it commits transactions, and keeps the view and its followers up to date.
 
 use std::{
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use duet_engine_strong::Handle as Strong;
 use duet_gate::{Gate, Refresh};
 use duet_proto::{
-    Answer, DataRequest, Epoch, Error, Level, NamespaceId, NamespaceName, Op, Outcome, Requester, WriteId,
+    Answer, DataRequest, Epoch, Error, Level, NamespaceId, NamespaceName, NodeId, Op, Outcome, Requester, WriteId,
     planted_bug,
 };
 use duet_store::{Committer, NodeClock};
@@ -23,7 +20,7 @@ use tokio::{
 use super::{Config, generations::Generations, local_view::LocalView, wakeups::Wakeups, write_ids::WriteIds};
 use crate::{
     Planted,
-    catalog::{Key, View, plan},
+    catalog::{Key, View},
 };
 
 /// Pause before a write of unknown outcome is repeated.
@@ -34,8 +31,6 @@ pub(super) struct LocalCatalog {
     config: Config,
     strong: Strong,
     write_ids: WriteIds,
-    /// The cluster's feature level in the latest view.
-    level: AtomicU32,
     /// Held during a change. Two changes from one node would only make each other's compares fail.
     changing: Mutex<()>,
     /// Held before that by the administrators of namespaces, so that one of the cluster waits for one of them at most.
@@ -61,7 +56,6 @@ impl LocalCatalog {
             config: config.clone(),
             strong: strong.clone(),
             write_ids: WriteIds::new(config.me, config.start.boot),
-            level: AtomicU32::new(0),
             changing: Mutex::default(),
             tenants: Mutex::default(),
             gate: new_gate(config, clock.clone(), committer, catalog.clone()),
@@ -86,16 +80,8 @@ impl LocalCatalog {
         3 * self.config.round_trips.longest(self.view.load().nodes.keys())
     }
 
-    /// Refuses a feature that needs a higher level than the cluster has.
-    pub(super) async fn needs(&self, level: Level, what: &str, deadline: Instant) -> Result<(), Error> {
-        let mut allowed = plan::level::needs(&self.view.load(), level, what).is_ok();
-        planted_bug!(self.config, CommandsBeforeLevel, allowed = true);
-        if !allowed {
-            // The view may be behind. The box keeps the future of all other requests small.
-            Box::pin(self.refresh(deadline)).await?;
-            plan::level::needs(&self.view.load(), level, what)?;
-        }
-        Ok(())
+    pub(super) fn node(&self) -> NodeId {
+        self.config.me
     }
 
     /// Updates the view to the state of the catalog at the time of the call, or a later one.
@@ -117,15 +103,11 @@ impl LocalCatalog {
         if let Some(generation) = &view.generation {
             self.generations.advance(&generation.record);
         }
-        let mut rules = view.cluster_level().level;
-        planted_bug!(self.config, RulesOfEarlierLevel, rules = Level::TYPES);
-        self.strong.set_level(rules);
-        if let Some(mut namespaces) = changed {
-            // Some features of replicas depend on the level.
-            let level = view.cluster_level().level.0;
-            if self.level.swap(level, Ordering::Relaxed) != level {
-                namespaces.extend(view.by_id.keys().copied());
-            }
+        let mut level = view.cluster_level().level;
+        planted_bug!(self.config, RulesOfEarlierLevel, level = Level(3));
+        planted_bug!(self.config, CommandsBeforeLevel, level = self.config.build.newest);
+        self.strong.set_level(level);
+        if let Some(namespaces) = changed {
             self.wakeups.mark_dirty(namespaces);
         }
         Ok(())

@@ -27,7 +27,7 @@
 //! | `held_locks`, `replaced` | the locks and the last writes of a namespace that has ended |
 //! | `fallbacks` | keeps the data of an outdated replica until the new one is complete |
 //! | `recovery` | continues without lost nodes |
-//! | `feature_level` | this node's part in raising the feature level |
+//! | `upgrade` | the feature level, and the barrier for old levels |
 //! | `audit` | the entries of the audit log that the catalog gets |
 //! | `reservations` | the quotas of bytes and keys |
 //! | `storage` | the disk space of namespaces, its quota, and reads that take long |
@@ -48,7 +48,6 @@ mod dispatch;
 mod enrolment;
 mod epoch_check;
 mod fallbacks;
-mod feature_level;
 mod freshness;
 mod generations;
 mod held_locks;
@@ -82,6 +81,7 @@ mod system_group;
 mod throttling;
 mod tie_breaker;
 mod timestamps;
+mod upgrade;
 mod voters;
 mod wakeups;
 mod watch;
@@ -125,22 +125,32 @@ async fn run(
 
     tokio::select! {
         biased;
-        error = system_group::follow(&router) => error,
-        error = reconcile::run(&router, peers) => error,
+        error = system_group::follow(&router, peers) => error,
+        error = system_group::campaign(&router) => error,
         error = system_group::register(&router, &founders) => error,
         error = admission::answer(&router, &founders, link) => error,
-        error = feature_level::run(&router) => error,
-        error = timestamps::serve(&router, requests) => error,
-        error = audit::write_refusals(&router) => error,
-        error = monitor::run(&router) => error,
-        error = voters::run(&router) => error,
-        error = placement_driver::run(&router) => error,
-        error = tie_breaker::run(&router) => error,
-        error = snapshots::clean_up(&router) => error,
-        error = conflicts::run(&router) => error,
-        error = freshness::run(&router) => error,
-        error = outbox::run(&router) => error,
-        error = count_periods(&router) => error,
+        error = upgrade::rise::run(&router) => error,
+        error = run_behind_barrier(&router, requests) => error,
+    }
+}
+
+/// Runs the tasks that need a served feature level.
+async fn run_behind_barrier(router: &RouterState, requests: mpsc::UnboundedReceiver<TimestampRequest>) -> Error {
+    router.barrier.opened().await;
+    tokio::select! {
+        biased;
+        error = reconcile::run(router) => error,
+        error = timestamps::serve(router, requests) => error,
+        error = audit::write_refusals(router) => error,
+        error = monitor::run(router) => error,
+        error = voters::run(router) => error,
+        error = placement_driver::run(router) => error,
+        error = tie_breaker::run(router) => error,
+        error = snapshots::clean_up(router) => error,
+        error = conflicts::run(router) => error,
+        error = freshness::run(router) => error,
+        error = outbox::run(router) => error,
+        error = count_periods(router) => error,
     }
 }
 

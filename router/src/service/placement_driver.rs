@@ -8,8 +8,8 @@ use std::{
 };
 
 use duet_proto::{
-    Admin, Balance, BlockedMove, Error, Level, Move, NamespaceId, NodeId, NodeShare, Phase, audit::AuditEvent,
-    planted_bug, readable::size,
+    Admin, Balance, BlockedMove, Error, Move, NamespaceId, NodeId, NodeShare, Phase, audit::AuditEvent, planted_bug,
+    readable::size,
 };
 use tokio::time::{Instant, sleep};
 
@@ -38,10 +38,7 @@ pub(super) async fn run(router: &RouterState) -> Error {
     let mut driver = Driver { router, transfers: BTreeMap::new() };
     loop {
         let view = router.view();
-        let is_due = voters::led_group(router).is_some()
-            && view.cluster_level().level >= Level::PLACEMENT
-            && view.unreadable.is_empty()
-            && !view.balance_held;
+        let is_due = voters::led_group(router).is_some() && view.unreadable.is_empty() && !view.balance_held;
         let round = if is_due {
             driver.round(&view).await
         } else {
@@ -165,7 +162,6 @@ async fn forget(router: &RouterState, BlockedMove { namespace, node, .. }: &Bloc
 pub(super) async fn show(router: &RouterState, deadline: Instant) -> Result<Balance, Error> {
     router.catalog.refresh(deadline).await?;
     let view = router.view();
-    plan::level::needs(&view, Level::PLACEMENT, "moves of replicas")?;
     let inventories = survey::ask_all(router, &view).await;
     let answered = BTreeSet::from_iter(inventories.keys().copied());
     let (facts, mut moves) = plan_moves(router, survey::facts_of(router, &view, inventories), Horizon::All).await?;

@@ -24,18 +24,18 @@ mod queue;
 mod strong_replicas;
 mod track;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use duet_engine_eventual::EventualReplicaError;
 use duet_engine_strong::GroupError;
-use duet_proto::{Epoch, Error, Mode, NamespaceId, NamespaceName, NodeId};
+use duet_proto::{Epoch, Error, Mode, NamespaceId, NamespaceName};
 use duet_store::StoreError;
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep_until};
 
-use self::queue::Queue;
-pub(super) use self::{epoch_transition::has_current_replica, track::Track};
-use super::{RouterState, audit, fallbacks, held_locks, replaced, staging, system_group};
+pub(super) use self::epoch_transition::has_current_replica;
+use self::{queue::Queue, track::Track};
+use super::{RouterState, audit, fallbacks, held_locks, replaced, staging};
 use crate::{
     catalog::{
         Entry, NamespaceRecord, View,
@@ -123,8 +123,7 @@ impl EngineError {
 }
 
 /// Reconciles all namespaces until the router ends.
-pub(super) async fn run(router: &RouterState, mut peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>) + Send) -> Error {
-    let mut known_peers = None;
+pub(super) async fn run(router: &RouterState) -> Error {
     let groups = router.strong.groups().into_iter().map(|group| group.id.namespace);
     let spaces = router.eventual.replicas().into_iter().map(|replica| replica.id.namespace);
     // A deleted namespace may have left only late writes.
@@ -142,11 +141,6 @@ pub(super) async fn run(router: &RouterState, mut peers: impl FnMut(&BTreeMap<No
         let now = Instant::now();
         router.replicas.wakeups.take_dirty().into_iter().for_each(|id| queue.mark(id, now));
         router.gate().set_catalog_margin(router.catalog.margin());
-        let current_peers = router.config.peers(&router.view());
-        if known_peers.as_ref() != Some(&current_peers) {
-            peers(&current_peers);
-            known_peers = Some(current_peers);
-        }
         while steps.len() < MAX_STEPS
             && let Some((id, mut track)) = queue.due(now)
         {
@@ -181,7 +175,7 @@ pub(super) async fn run(router: &RouterState, mut peers: impl FnMut(&BTreeMap<No
 async fn reconcile(router: &RouterState, id: NamespaceId, track: &mut Track) -> Result<Pace, EngineError> {
     router.metrics.count(|metrics| metrics.looks += 1);
     if id == NamespaceId::SYSTEM {
-        return Ok(Pace::settled(system_group::campaign_for_catalog(router, track).await?));
+        return Ok(Pace::Settled);
     }
     let pace = reconcile_replicas(router, id, track).await;
     // Also after an error, which may have left a part of a fallback copy.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use duet_engine_eventual::image::Image;
 use duet_engine_strong::{RecoveryStep, machine::image as strong};
 use duet_proto::{
-    Boot, EpochId, Error, Level, Mode, NamespaceId, NamespaceName, NodeId, Requester, Response, Stamp,
+    Boot, EpochId, Error, Mode, NamespaceId, NamespaceName, NodeId, Requester, Response, Stamp,
     audit::AuditEvent,
     limits, planted_bug,
     recovery::{Generation, GroupTerm, Inventory, RecoveryRequest, Replica, SurveyedNamespace},
@@ -43,7 +43,6 @@ pub(super) async fn answer(
 ) -> Result<Response, Error> {
     let view = router.view();
     let generation = router.generations.latest();
-    plan::level::needs(&view, Level::DISASTERS, "recoveries")?;
     match &approve(router, &generation, request, deadline).await? {
         RecoveryRequest::Survey => {
             return Ok(Response::Inventory(
@@ -56,7 +55,7 @@ pub(super) async fn answer(
             drop(join_all(groups.iter().map(|group| take_step(router, *group, RecoveryStep::Suspend))).await)
         }
         RecoveryRequest::Force(groups) => {
-            let mut bars_renewals = view.cluster_level().level >= Level::TAGGED;
+            let mut bars_renewals = true;
             planted_bug!(router, RestoredLeasesRenewed, bars_renewals = false);
             let steps = Vec::from_iter(groups.iter().map(|(group, learners)| {
                 let last = view.by_id.get(&group.namespace).map_or(0, |name| view.last_revision(name));
@@ -91,10 +90,8 @@ async fn approve(
         RecoveryRequest::Repair(copies) => !copies.is_empty(),
         _ => false,
     };
-    // A survivor of 0.3.0 shows its replicas only to the command.
     let survivors = BTreeSet::from_iter(view.started().filter(|node| !generation.is_lost(*node)));
-    let is_released = |node| view.builds.get(node).is_some_and(|entry| !entry.record.build.supports(Level::TAGGED));
-    if !can_lose_data || generation.number == 0 || survivors.iter().any(is_released) {
+    if !can_lose_data || generation.number == 0 {
         return Ok(request.clone());
     }
     planted_bug!(router, SurvivorsTrustTheCommand, return Ok(request.clone()));

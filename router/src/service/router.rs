@@ -11,7 +11,7 @@ use duet_proto::{
     Storage, Topology, UpgradeInfo, Usage, Who,
     audit::AuditEvent,
     deferred::{OutboxPage, OutboxRequest, OutboxStatus},
-    limits, planted_bug,
+    planted_bug,
 };
 use duet_store::{Committer, NodeClock};
 use tokio::{sync::watch, time::Instant};
@@ -19,7 +19,7 @@ use tokio::{sync::watch, time::Instant};
 use super::{
     Config, Founder, KeyRegistry, Metrics, PeerLink, RouterState, Sensors, administration, dispatch, identity,
     monitor, outbox, placement_driver, recovery, reservations, snapshots, storage, switch_status, tie_breaker,
-    timestamps::Timestamps,
+    timestamps::Timestamps, upgrade,
 };
 use crate::catalog::{Entry, NamespaceRecord, View, namespace_info, phase, plan};
 
@@ -56,6 +56,10 @@ impl Router {
             // The future meets the same error and returns it.
             tracing::error!(%error, "cannot read the catalog at the start");
         }
+        // The engines have opened the replicas of such a disk. A node that is cut off serves them at once.
+        if state.config.start.level.is_served() && state.view().cluster_level().level.is_served() {
+            state.barrier.open();
+        }
         let unreadable = state.outboxes.load(&**state.strong.store()).err().map(|error| error.at(state.config.me));
         let task = super::run(state.clone(), unreadable, link, requests, peers);
         (Router { state }, task)
@@ -84,28 +88,7 @@ impl Router {
     /// refused.
     pub async fn call(&self, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
         request.validate(self.state.config.value_max)?;
-        if request.op.version() > 1 {
-            self.state.catalog.needs(Level::REVISIONS, "watches, leases, TTLs and batches", deadline).await?;
-        }
-        if request.op.version() > 2 {
-            self.state.catalog.needs(Level::TYPES, "counters, sets and maps", deadline).await?;
-        }
-        if let Some(feature) = request.feature_of_level_4() {
-            Box::pin(self.state.catalog.needs(Level::ABORTS, feature, deadline)).await?;
-        }
-        // A list needs nothing of other nodes.
-        if request.op.version() > 4 && !matches!(request.op, duet_proto::Op::List(_)) {
-            Box::pin(self.state.catalog.needs(
-                Level::TAGGED,
-                "reads as of a time, and versions of elements",
-                deadline,
-            ))
-            .await?;
-        }
-        if request.op.keys().any(|key| key.len() > limits::KEY_MAX_BEFORE) {
-            let what = format!("keys of more than {} bytes", limits::KEY_MAX_BEFORE);
-            Box::pin(self.state.catalog.needs(Level::CLOCKS, &what, deadline)).await?;
-        }
+        self.state.barrier.pass(&self.state.catalog, deadline).await?;
         if request.op.is_write() {
             plan::refuse_system(&request.namespace)?;
         }
@@ -126,6 +109,7 @@ impl Router {
     /// # Errors
     /// Those of [`Router::call`], and [`Error::Unsupported`] for a write that can never be deferred.
     pub async fn call_or_defer(&self, user: &Who, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+        self.state.barrier.pass(&self.state.catalog, deadline).await?;
         outbox::write(&self.state, user, request, self.call(request, deadline), deadline).await
     }
 
@@ -170,6 +154,9 @@ impl Router {
         deadline: Instant,
     ) -> Result<Response, Error> {
         let state = &self.state;
+        if !matches!(admin, Admin::SetLevel { .. }) {
+            state.barrier.pass(&state.catalog, deadline).await?;
+        }
         let id = options.namespace_id;
         let is_local = options.freshness == Freshness::IfPossible && !admin.is_write();
         let refresh = async || if is_local { Ok(()) } else { state.catalog.refresh(deadline).await };
@@ -274,8 +261,7 @@ impl Router {
     /// higher than all numbers that any node gave out before the call.
     ///
     /// # Errors
-    /// [`Error::NoQuorum`] of the system namespace, [`Error::NeedsUpgrade`] below
-    /// [`Level::TIMESTAMPS`], or a count that is zero or above [`limits::TIMESTAMPS`].
+    /// [`Error::NoQuorum`] of the system namespace, or a count that is zero or above [`limits::TIMESTAMPS`].
     pub async fn timestamps(&self, count: u32, deadline: Instant) -> Result<u64, Error> {
         super::timestamps::take(&self.state, count, deadline).await
     }
@@ -438,11 +424,17 @@ impl Router {
         self.state.view()
     }
 
-    /// Returns whether the catalog contains this start of the node. The system group had a quorum
-    /// for that.
+    /// Returns whether the catalog contains this start of the node, and the node has opened its replicas. The system group had
+    /// a quorum for that.
     #[must_use]
     pub fn ready(&self) -> bool {
-        self.state.registration.is_registered()
+        self.state.registration.is_registered() && self.state.barrier.is_open()
+    }
+
+    /// Returns the reason and the remedy, if the cluster's feature level keeps this node from serving.
+    #[must_use]
+    pub fn level_obstacle(&self) -> Option<String> {
+        upgrade::barrier::obstacle(&self.view())
     }
 
     /// Waits until the catalog contains this start of the node.
@@ -486,7 +478,7 @@ impl Router {
     #[must_use]
     pub fn must_yield(&self) -> bool {
         planted_bug!(self.state, CopiesRun, return false);
-        !self.ready()
+        !self.state.registration.is_registered()
     }
 
     fn namespaces(&self) -> Vec<NamespaceInfo> {

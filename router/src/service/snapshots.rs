@@ -62,10 +62,7 @@ pub(super) async fn answer(
             ));
         }
         Request::Read(cursor) | Request::ReadWithAnswers(cursor) => {
-            let with_answers = matches!(request, Request::ReadWithAnswers(_));
-            return captures::read(router, cursor, with_answers)
-                .await
-                .map(|(block, next)| Answer::Block(block, next));
+            return captures::read(router, cursor).await.map(|(block, next)| Answer::Block(block, next));
         }
         Request::NoteSaved(time_ms) => {
             audit::change(router, event(None, "complete snapshot"), deadline, |view| {

@@ -13,7 +13,7 @@ use super::{
     freshness::Trackers, generations::Generations, identity::StoredFounding, local_catalog::LocalCatalog,
     metrics::Counters, monitor::Monitor, new_members::NewMembers, outbox::Outboxes, reconcile::EngineError,
     registration::Registration, reservations::QuotaReservations, staging::BlockTurn, storage::Meters,
-    survey::SurveyedSizes, timestamps::Timestamps, wakeups::Wakeups,
+    survey::SurveyedSizes, timestamps::Timestamps, upgrade::barrier::Barrier, wakeups::Wakeups,
 };
 use crate::{Planted, catalog::View};
 
@@ -29,6 +29,7 @@ pub(crate) struct RouterState {
     pub(super) catalog: Arc<LocalCatalog>,
     pub(super) founding: StoredFounding,
     pub(super) registration: Registration,
+    pub(super) barrier: Barrier,
     pub(super) generations: Arc<Generations>,
     pub(super) monitor: Arc<Monitor>,
     pub(super) calls: Calls,
@@ -77,6 +78,7 @@ impl RouterState {
             catalog: LocalCatalog::new(&config, &strong, &clock, &committer, &generations, &wakeups),
             founding: StoredFounding::new(&config.start),
             registration: Registration::new(config.start.level),
+            barrier: Barrier::default(),
             generations,
             monitor,
             calls: Calls::new(&link.out),

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use duet_proto::{GroupRole, Level, MemberProgress, Mode, NamespaceId, NamespaceStatus, NodeId, QuorumHealth};
+use duet_proto::{GroupRole, MemberProgress, Mode, NamespaceId, NamespaceStatus, NodeId, QuorumHealth};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -144,5 +144,5 @@ pub(super) fn facts_of(router: &RouterState, view: &View, inventories: BTreeMap<
             }
         }));
     *sizes = namespaces.iter().map(|namespace| (namespace.record.id, namespace.bytes)).collect();
-    Facts { nodes, namespaces, keeps_late_writes: view.cluster_level().level >= Level::TAGGED }
+    Facts { nodes, namespaces }
 }

@@ -1,15 +1,17 @@
 //! The catalog's own replica: this node's part in the system group.
 
+use std::collections::BTreeMap;
+
 use duet_engine_strong::{GroupError, GroupSpec};
-use duet_proto::{Epoch, Error, NamespaceId, NamespaceName};
+use duet_proto::{Epoch, Error, NamespaceId, NamespaceName, NodeId};
 use duet_store::{Founders, refusal_batch};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    RouterState, audit, identity,
-    reconcile::{CAMPAIGNS, PLAN_TIMEOUT, SOON, Track},
+    Config, RouterState, audit, identity,
+    reconcile::{CAMPAIGNS, PLAN_TIMEOUT, SOON},
 };
-use crate::catalog::plan::{self, Registration};
+use crate::catalog::plan::{self, Plan, Registration};
 
 /// Creates the replica of the catalog. The founders on which the nodes have agreed become the first
 /// voters, whatever the configuration says by now. Without founders, this node joins the group when
@@ -27,14 +29,19 @@ pub(super) async fn create(router: &RouterState, founders: &Founders) -> Result<
     router.strong.create(spec).await
 }
 
-/// Updates the view whenever the local replica of the catalog changes.
-pub(super) async fn follow(router: &RouterState) -> Error {
+/// Updates the view whenever the local replica of the catalog changes. Tells `peers` each change of the other nodes.
+pub(super) async fn follow(router: &RouterState, mut peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>)) -> Error {
+    let mut known_peers = None;
     let mut changes = router.strong.subscribe(NamespaceId::SYSTEM);
     loop {
         if let Err(error) = router.catalog.catch_up(u64::MAX) {
             return error;
         }
         identity::publish(router);
+        let current_peers = router.config.peers(&router.view());
+        if known_peers.as_ref() != Some(&current_peers) {
+            peers(known_peers.insert(current_peers));
+        }
         if changes.changed().await.is_none() {
             return Error::Unavailable { node: router.config.me, why: "the engine has stopped".into() };
         }
@@ -57,8 +64,7 @@ pub(super) async fn register(router: &RouterState, founders: &Founders) -> Error
             Ok(()) => match plan::register(&view, me, &start, &founders) {
                 Registration::Done => break,
                 Registration::Due(plan) => {
-                    let plan =
-                        if router.config.founds_open { plan } else { plan::teams::close_new_cluster(plan, &view) };
+                    let plan = if view.next.is_none() { found(&router.config, plan) } else { plan };
                     audit::execute(router, &plan, Instant::now() + PLAN_TIMEOUT).await
                 }
                 Registration::Refused(why) => return refuse(router, why).await,
@@ -86,6 +92,13 @@ pub(super) async fn register(router: &RouterState, founders: &Founders) -> Error
     std::future::pending().await
 }
 
+/// Completes the registration that creates the catalog. A new cluster needs no upgrade, so it offers all features even if a
+/// founder fails at once.
+fn found(config: &Config, registration: Plan) -> Plan {
+    let plan = plan::level::found_at(registration, config.build.newest, &config.secret);
+    if config.founds_open { plan } else { plan::teams::close_new_cluster(plan) }
+}
+
 /// Records on the disk that the cluster has refused this node, and returns the reason as an error.
 /// Without the record, each further start would raise the boot counter, and an old copy of a disk
 /// would look newer.
@@ -99,16 +112,16 @@ pub(super) async fn refuse(router: &RouterState, why: String) -> Error {
 
 /// Lets the first founder campaign if the group has no leader, so that a starting cluster need not
 /// wait for an election timeout. An existing leader is not disturbed, because its followers refuse
-/// the vote. Returns whether there is nothing more to do.
-pub(super) async fn campaign_for_catalog(router: &RouterState, track: &mut Track) -> Result<bool, GroupError> {
-    let group = router.strong.group(NamespaceId::SYSTEM, Epoch::FIRST);
-    let vacant = group.is_none_or(|group| group.leader.is_none());
-    if !vacant || router.config.founder_ids().first() != Some(&router.config.me) || track.campaigns() >= CAMPAIGNS {
-        return Ok(true);
+/// the vote.
+pub(super) async fn campaign(router: &RouterState) -> Error {
+    let is_first = router.config.founder_ids().first() == Some(&router.config.me);
+    let is_vacant =
+        || router.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).is_none_or(|group| group.leader.is_none());
+    for _ in (0..CAMPAIGNS).take_while(|_| is_first && is_vacant()) {
+        if let Err(error) = router.strong.campaign(NamespaceId::SYSTEM, Epoch::FIRST).await {
+            tracing::debug!(%error, "cannot campaign for the catalog");
+        }
+        sleep(SOON).await;
     }
-    if !track.may_campaign() {
-        return Ok(false);
-    }
-    router.strong.campaign(NamespaceId::SYSTEM, Epoch::FIRST).await?;
-    Ok(false)
+    std::future::pending().await
 }

@@ -41,12 +41,11 @@ pub(super) async fn run(router: &RouterState) -> Error {
         }
         // Without the catalog's quorum, the transfers matter more than their entries.
         for events in events.chunks(audit::ENTRIES_AT_ONCE) {
-            if !audit::exists(&view)
-                || router
-                    .catalog
-                    .commit(audit::entries(events), Instant::now() + LATER + router.catalog.margin())
-                    .await
-                    .is_err()
+            if router
+                .catalog
+                .commit(audit::entries(events), Instant::now() + LATER + router.catalog.margin())
+                .await
+                .is_err()
             {
                 break;
             }

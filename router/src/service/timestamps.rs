@@ -12,7 +12,7 @@
 //! All requests that arrive during one command share the next one.
 
 use duet_engine_strong::machine::Command;
-use duet_proto::{Epoch, Error, Hlc, Level, NamespaceId, Resource, limits};
+use duet_proto::{Epoch, Error, Hlc, NamespaceId, Resource, limits};
 use tokio::{
     sync::{mpsc, oneshot},
     time::Instant,
@@ -49,7 +49,7 @@ pub(super) async fn take(router: &RouterState, count: u32, deadline: Instant) ->
         let limit = limits::TIMESTAMPS;
         return Err(Error::TooLarge { what, size: count.into(), limit: limit.into() });
     }
-    router.catalog.needs(Level::TIMESTAMPS, "timestamps", deadline).await?;
+    router.barrier.pass(&router.catalog, deadline).await?;
     let (reply, answer) = oneshot::channel();
     let stopped = || Error::Unavailable { node: router.config.me, why: "it is stopping".into() };
     router.requests.timestamps.0.send(TimestampRequest { count, deadline, reply }).map_err(|_| stopped())?;

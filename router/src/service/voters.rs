@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use duet_engine_strong::{GroupInfo, MembersChange, Membership};
-use duet_proto::{Boot, Epoch, Error, Level, NamespaceId, NamespaceName, NodeId, NodePhase};
+use duet_proto::{Boot, Epoch, Error, NamespaceId, NamespaceName, NodeId, NodePhase};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -67,15 +67,8 @@ fn membership(router: &RouterState, view: &View, group: &GroupInfo) -> Membershi
     // Founders without an entry are about to register themselves.
     let started =
         BTreeSet::from_iter(all.filter(|node| view.nodes.get(node).is_none_or(|entry| entry.record.boot > Boot(0))));
-    let voters = match view.cluster_level().level >= Level::PLACEMENT {
-        true => choose_voters(
-            &monitor::nodes(router, view),
-            &group.voters,
-            router.config.me,
-            &monitor::away(router, view),
-        ),
-        false => started.clone(),
-    };
+    let voters =
+        choose_voters(&monitor::nodes(router, view), &group.voters, router.config.me, &monitor::away(router, view));
     Membership { learners: &started - &voters, voters, term: Some(group.term) }
 }
 

@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use duet_proto::{
-    Admin, DataRequest, Epoch, Error, Level, Mode, Mutation, NamespaceInfo, NodeId, Op, Response, Retention,
-    SettingsPatch,
+    Admin, DataRequest, Epoch, Error, Mode, Mutation, NamespaceInfo, NodeId, Op, Response, Retention, SettingsPatch,
 };
 use tokio::time::{Instant, sleep};
 
@@ -20,8 +19,7 @@ const MOMENTS: u32 = 40;
 
 async fn start(nodes: u32) -> Cluster {
     let cluster = Cluster::start(nodes).await;
-    let level = |cluster: &Cluster, at: u32| cluster.nodes[&at].router.view().cluster_level().level;
-    cluster.until(|cluster| (1..=nodes).all(|at| level(cluster, at) >= Level::REVISIONS)).await;
+    cluster.until(|cluster| (1..=nodes).all(|at| cluster.nodes[&at].router.ready())).await;
     cluster
 }
 
@@ -107,8 +105,7 @@ async fn settings_that_only_the_first_leader_knows_are_lost() {
         let mut cluster = Cluster::prepare(3);
         cluster.planted = Some(duet_router::Planted::SettingsOfFirstLeader);
         (1..=3).for_each(|id| cluster.run(id));
-        let level = |cluster: &Cluster, at: u32| cluster.nodes[&at].router.view().cluster_level().level;
-        cluster.until(|cluster| (1..=3).all(|at| level(cluster, at) >= Level::REVISIONS)).await;
+        cluster.until(|cluster| (1..=3).all(|at| cluster.nodes[&at].router.ready())).await;
         let info = cluster.create_eventual(1, "n", &[], 2).await;
         keep_history(&cluster).await;
         let (_, others) = switch_without_leader(&mut cluster, &info, Mode::Strong, moment).await;

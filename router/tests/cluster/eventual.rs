@@ -3,9 +3,7 @@
 
 use std::time::Duration;
 
-use duet_proto::{
-    Admin, Error, Expect, Level, Mode, Mutation, NamespaceInfo, NodeId, Op, Phase, QuorumHealth, Response,
-};
+use duet_proto::{Admin, Error, Expect, Mode, Mutation, NamespaceInfo, NodeId, Op, Phase, QuorumHealth, Response};
 
 use super::harness::{Cluster, name};
 
@@ -159,9 +157,6 @@ async fn a_member_that_never_comes_is_given_up() {
 #[tokio::test(start_paused = true)]
 async fn a_former_member_returns_under_a_new_origin() {
     let mut cluster = Cluster::start(3).await;
-    cluster
-        .until(|c| c.nodes.values().all(|node| node.router.view().cluster_level().level >= Level::PLACEMENT))
-        .await;
     let info = cluster.create_eventual(1, "e", &[], 2).await;
     // A node that is down still has its old replica when it returns.
     for (origin, down) in [(10_000_003, false), (20_000_003, true)] {

@@ -69,19 +69,6 @@ pub fn decode(block: &[u8]) -> Result<Vec<Row>, Fault> {
     Ok(rows)
 }
 
-/// Returns a block without its answers, which need feature level 5. A block without answers keeps its bytes.
-///
-/// # Errors
-/// If it is malformed.
-pub fn without_answers(block: &Bytes) -> io::Result<Bytes> {
-    let rows = decode(block).map_err(io::Error::other)?;
-    let is_answer = |row: &Row| matches!(row, Row::Answer(_));
-    if !rows.iter().any(is_answer) {
-        return Ok(block.clone());
-    }
-    encode(rows.iter().filter(|row| !is_answer(row)))
-}
-
 /// Returns a block in which the TTLs of provisional values begin at `time_ms`. Adds the change of its digest to `difference`.
 ///
 /// # Errors
@@ -117,26 +104,5 @@ fn is_within_limits(row: &Row) -> bool {
         Row::Change { key, old, .. } => fits(key, old.as_ref()),
         Row::Lease { ttl_ms, .. } => *ttl_ms <= limits::LEASE_MS,
         Row::Answer(_) => true,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use duet_proto::{LeaseId, Outcome, SessionId, Stamp, snapshot::SavedAnswer};
-
-    use super::*;
-
-    #[test]
-    fn only_the_answers_leave_a_block() {
-        let lease = Row::Lease { id: LeaseId(1), ttl_ms: 1000 };
-        let result = Ok(Outcome::Written(Stamp::default()));
-        let answer = SavedAnswer { position: Default::default(), session: SessionId(2), sequence: 3, result };
-        let mut builder = Builder::default();
-        builder.push(&lease).unwrap();
-        builder.push(&Row::Answer(answer.into())).unwrap();
-
-        let stripped = without_answers(&builder.finish().unwrap()).unwrap();
-        assert_eq!(decode(&stripped).unwrap(), [lease]);
-        assert_eq!(without_answers(&stripped).unwrap(), stripped);
     }
 }

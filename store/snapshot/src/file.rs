@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{Error, Fault, block, check::Checker, ensure};
 
 const MAGIC: &[u8] = b"DUETSNAP";
-/// The formats without and with a supplement. Release 0.3.0 reads the first one, so a file has that if it can.
+/// The formats without and with a supplement. Release 0.3.0 has written the first one.
 const PLAIN: u32 = 1;
 const SUPPLEMENTED: u32 = 2;
 
@@ -47,12 +47,9 @@ impl<W: Write> Writer<W> {
     /// If `out` fails.
     pub fn new(out: W, header: &Header, supplement: &Supplement) -> Result<Writer<W>, Error> {
         let mut writer = Writer { out, checker: Checker::new(header), checksum: 0, written: 0 };
-        let format = if *supplement == Supplement::default() { PLAIN } else { SUPPLEMENTED };
-        writer.put(&[MAGIC, &format.to_be_bytes()].concat())?;
+        writer.put(&[MAGIC, &SUPPLEMENTED.to_be_bytes()].concat())?;
         writer.put_frame(&frame::encode(header))?;
-        if format == SUPPLEMENTED {
-            writer.put_frame(&frame::encode(supplement))?;
-        }
+        writer.put_frame(&frame::encode(supplement))?;
         Ok(writer)
     }
 

@@ -20,7 +20,6 @@
 //! | all nodes start | is the wall clock of most nodes, but never earlier than what most disks have reached |
 //! | the wall clocks of most nodes say something else | follows them, 5 % faster or slower than the steady clock |
 //! | a machine was suspended: most peers have another shared time | is taken over |
-//! | the other nodes have earlier builds, which do not compare clocks | is the wall clock on which most nodes agree, as far as their messages carry one |
 //! | a node starts, and most nodes are silent | continues from the last time on its disk, so it is never ahead |
 //! | most wall clocks disagree, or most nodes are silent | continues |
 //!
@@ -38,8 +37,6 @@ const VALID_MS: u64 = 30_000;
 const ANSWERS_MS: u64 = 1500;
 /// While time is corrected, it advances by one part in this many faster or slower.
 const SLEW: u64 = 20;
-/// For this time, a message that seems to come from an earlier clock counts as delayed.
-const MESSAGES_MS: u64 = 2000;
 /// Time is corrected for no more than this at once.
 const PAUSE_MS: u64 = 1000;
 /// How much two steady clocks may drift apart: one part in this many.
@@ -73,8 +70,6 @@ pub enum Standing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Peer {
     Silent,
-    /// Its build does not compare clocks. It votes with the clock that its messages carry, if any.
-    Earlier,
     Heard(Sample),
 }
 
@@ -119,12 +114,8 @@ pub struct SharedTime {
     /// The offsets on which the wall clocks of most nodes agree.
     agreed: Option<Interval>,
     peers: BTreeMap<NodeId, Peer>,
-    /// The clocks that messages of the peers have carried.
-    told: BTreeMap<NodeId, Sample>,
     /// When each peer's first slow answer arrived, while this node did not know the time.
     slow_since_ms: BTreeMap<NodeId, u64>,
-    /// Whether the time began with this node's clock, because no node had told another one.
-    guessed: bool,
     follows_jumps: bool,
 }
 
@@ -178,9 +169,7 @@ impl SharedTime {
             floor: None,
             agreed: None,
             peers: BTreeMap::new(),
-            told: BTreeMap::new(),
             slow_since_ms: BTreeMap::new(),
-            guessed: false,
             follows_jumps: false,
         }
     }
@@ -194,7 +183,6 @@ impl SharedTime {
     /// then on, it does not know the shared time until it has compared clocks.
     pub fn set_peers(&mut self, nodes: &BTreeSet<NodeId>, starts: bool) {
         self.peers.retain(|node, _| nodes.contains(node));
-        self.told.retain(|node, _| nodes.contains(node));
         for node in nodes {
             self.peers.entry(*node).or_insert(Peer::Silent);
         }
@@ -270,13 +258,6 @@ impl SharedTime {
         Reading { wall_ms, time_ms: self.known.then_some(time_ms), reached_ms: self.reached_ms }
     }
 
-    /// Notes that the build of a peer does not compare clocks.
-    pub fn note_earlier(&mut self, node: NodeId) {
-        if let Some(peer) = self.peers.get_mut(&node) {
-            *peer = Peer::Earlier;
-        }
-    }
-
     /// Notes the answer of a peer to a question that was sent at `asked_ms`.
     pub fn note(&mut self, node: NodeId, asked_ms: u64, steady_ms: u64, reading: Reading) {
         // The answer was written at some time between the question and now.
@@ -316,8 +297,7 @@ impl SharedTime {
         asked_ms >= *since_ms
     }
 
-    /// Notes the clock that a message of a peer carried. It counts only if the peer's build does not
-    /// compare clocks, or if both nodes continue from their disks.
+    /// Notes the clock that a message of a peer carried. It counts only if both nodes continue from their disks.
     pub fn note_message(&mut self, node: NodeId, steady_ms: u64, time_ms: u64) {
         // Otherwise the one with the longer downtime would refuse the stamps of the other.
         if self.standing() == Standing::Silent
@@ -325,17 +305,6 @@ impl SharedTime {
             && matches!(self.peers.get(&node), Some(Peer::Heard(Sample { time: None, .. })))
         {
             self.ahead = self.ahead.max(offset(time_ms, steady_ms));
-        }
-        if !self.peers.contains_key(&node) || matches!(self.peers.get(&node), Some(Peer::Heard(_))) {
-            return;
-        }
-        // The message was under way for an unknown time, so the clock is at least as far ahead.
-        let error_ms = self.drift_ms / 2;
-        let wall = offset(time_ms, steady_ms).saturating_add_unsigned(error_ms);
-        let late = |before: &Sample| wall < before.wall && steady_ms - before.at_ms < MESSAGES_MS;
-        if !self.told.get(&node).is_some_and(late) {
-            let sample = Sample { heard_ms: steady_ms, at_ms: steady_ms, error_ms, wall, time: None, reached_ms: 0 };
-            self.told.insert(node, sample);
         }
     }
 
@@ -348,9 +317,6 @@ impl SharedTime {
         let heard = self.samples(steady_ms, VALID_MS);
         let nodes = self.peers.len() + 1;
         let majority = nodes / 2 + 1;
-        let told = |node: &NodeId| self.told.get(node).is_some_and(|sample| sample.is_within(steady_ms, VALID_MS));
-        // The builds of these nodes do not compare clocks, and they have sent nothing.
-        let mute = self.peers.iter().filter(|(node, peer)| **peer == Peer::Earlier && !told(node)).count();
         let around = |middle, error_ms| Interval::around(middle, half + error_ms);
 
         let walls_of = |samples: &[Sample]| -> Vec<Interval> {
@@ -359,13 +325,7 @@ impl SharedTime {
         // The time begins only with clocks that agree now. Two that are wrong one after the other are no majority.
         let walls = if self.known { walls_of(&heard) } else { walls_of(&self.samples(steady_ms, ANSWERS_MS)) };
         let (agree, common) = most_common(&walls, wall);
-        // A node that starts gives them the time to send something.
-        let excused = if self.known || self.waited { mute } else { 0 };
-        self.agreed = (agree + excused >= majority && agree * 2 > walls.len()).then_some(common);
-        if self.guessed && !heard.is_empty() && self.agreed.is_some() {
-            self.known = false;
-            self.guessed = false;
-        }
+        self.agreed = (agree >= majority).then_some(common);
 
         let times = heard.iter().filter_map(|sample| Some(around(sample.time?, sample.error_ms)));
         let times: Vec<Interval> = times.collect();
@@ -375,7 +335,6 @@ impl SharedTime {
             if !times.is_empty() {
                 self.take_over(most_common(&times, near).1, wall);
             } else if self.agreed.is_some() {
-                self.guessed = heard.is_empty() && nodes > 1;
                 self.begin(&heard, majority, wall, steady_ms);
             } else {
                 let walls = walls_of(&heard);
@@ -401,11 +360,10 @@ impl SharedTime {
         }
     }
 
-    /// Returns the answers that are at most `age_ms` old, and the valid clocks of earlier builds.
+    /// Returns the answers that are at most `age_ms` old.
     fn samples(&self, steady_ms: u64, age_ms: u64) -> Vec<Sample> {
-        let samples = self.peers.iter().filter_map(|(node, peer)| match peer {
+        let samples = self.peers.values().filter_map(|peer| match peer {
             Peer::Heard(sample) => Some(sample).filter(|sample| sample.is_within(steady_ms, age_ms)),
-            Peer::Earlier => self.told.get(node).filter(|sample| sample.is_within(steady_ms, VALID_MS)),
             Peer::Silent => None,
         });
         samples.copied().collect()
@@ -703,7 +661,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_node_compares_in_vain_and_earlier_builds_do_not_vote() {
+    fn a_lone_node_compares_in_vain() {
         let mut cluster = Cluster::start(&[0, 0, 0]);
         cluster.nodes[1].up = false;
         cluster.nodes[2].up = false;
@@ -711,35 +669,6 @@ mod tests {
         assert_eq!(cluster.standing(0), Standing::Comparing);
         cluster.pass(60);
         assert_eq!(cluster.standing(0), Standing::Silent);
-        cluster.nodes[0].time.note_earlier(NodeId(1));
-        cluster.pass(1);
-        assert_eq!(cluster.standing(0), Standing::Confirmed);
-    }
-
-    #[test]
-    fn the_messages_of_earlier_builds_tell_a_node_that_starts_with_a_wrong_clock() {
-        let start = |told: &[(u32, u64)], pass: u64| {
-            let mut cluster = Cluster::start(&[HOUR_MS, 0, 0]);
-            cluster.nodes[1].up = false;
-            cluster.nodes[2].up = false;
-            (1..3).for_each(|peer| cluster.nodes[0].time.note_earlier(NodeId(peer)));
-            cluster.pass(pass);
-            let (_, steady_ms) = cluster.clocks(0);
-            // Messages arrive at any time after they were sent.
-            let told = told.iter().map(|(peer, late_ms)| (*peer, START_MS + cluster.now_ms - late_ms));
-            told.for_each(|(peer, time_ms)| cluster.nodes[0].time.note_message(NodeId(peer), steady_ms, time_ms));
-            cluster.pass(1);
-            (cluster.standing(0), cluster.ahead(0))
-        };
-        let all = [(1, 5), (2, 100), (1, 4000)];
-        for pass in [0, 10] {
-            let (standing, ahead) = start(&all, pass);
-            assert_eq!(standing, Standing::Confirmed);
-            assert!(ahead.unsigned_abs() <= 2 * DRIFT_MS, "{ahead} ms ahead after {pass} s");
-        }
-        assert_eq!(start(&[], 0), (Standing::Comparing, HOUR_MS));
-        assert_eq!(start(&[], 10), (Standing::Confirmed, HOUR_MS));
-        assert!(matches!(start(&[(1, 0)], 0).0, Standing::Disputed(_)), "one clock against another");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    ActionResult, Body, Element, Epoch, Error, Hlc, Item, KeyRange, Kind, Level, Mode, NodeId, Record, Stamp,
+    ActionResult, Body, Element, Epoch, Error, Hlc, Item, KeyRange, Kind, Mode, NodeId, Record, Rules, Stamp,
     TypedAction, limits, number,
     portion::Portion,
     readable::quoted,
@@ -30,8 +30,8 @@ pub struct Context {
     pub mode: Mode,
     /// Whether some member may have late writes of an earlier epoch.
     pub owed: bool,
-    /// The feature level whose rules apply. The replicas of a strong epoch may run different releases, and must agree.
-    pub level: Level,
+    /// The rules that apply.
+    pub rules: Rules,
     /// A bug. It has an effect only in development builds.
     pub planted: Option<Planted>,
 }
@@ -39,8 +39,8 @@ pub struct Context {
 impl Context {
     /// Returns the circumstances of a command in a strong epoch.
     #[must_use]
-    pub fn strong(stamp: Stamp, owed: bool, level: Level) -> Context {
-        Context { stamp, mode: Mode::Strong, owed, level, planted: None }
+    pub fn strong(stamp: Stamp, owed: bool, rules: Rules) -> Context {
+        Context { stamp, mode: Mode::Strong, owed, rules, planted: None }
     }
 
     /// Returns whether the write sees all writes that will ever be ordered before it. It then replaces the rows of its
@@ -51,7 +51,7 @@ impl Context {
 
     /// Returns whether a removal must leave a record that [supersedes](crate::judge_late) late rows.
     fn marks_removals(&self) -> bool {
-        self.owed && self.level >= Level::FINAL_DELETES
+        self.owed && self.rules.deletes_are_final()
     }
 
     pub(crate) fn writer(&self) -> Writer {
@@ -117,7 +117,7 @@ impl<'a> Editor<'a> {
     pub fn run(&mut self, action: &TypedAction) -> Result<ActionResult, Fault> {
         match action {
             TypedAction::Get(_) | TypedAction::List { .. } | TypedAction::Receipt(..) => {
-                read::read_at(self.rows, action, self.cx.level)
+                read::read_at(self.rows, action, self.cx.rules)
             }
             TypedAction::Add(element, amount) => Ok(read::result([self.add(element, *amount)?], false)),
             TypedAction::AddOnce { element, amount, id, keep_ms } => {
@@ -176,7 +176,7 @@ impl<'a> Editor<'a> {
                 // The lifetime goes last, because it hides the rows that have ended.
                 self.detach_life(&key, life.as_ref(), self.changes.len() > earlier)?;
             } else if self.cx.is_exact() {
-                existed = existed || kind_among(self.rows, &key, &Kind::ALL, cut, self.cx.level)?.is_some();
+                existed = existed || kind_among(self.rows, &key, &Kind::ALL, cut, self.cx.rules)?.is_some();
                 self.changes.truncate(earlier);
                 let rows = self.hide(&key);
                 groups = Groups::new(self.rows, &KeyRange { start: rows.end.unwrap_or_default(), end: end.clone() })?;
@@ -212,7 +212,7 @@ impl<'a> Editor<'a> {
         if self.cx.marks_removals() && parts.find(own.writer, own.slot).is_none() {
             self.write(row::part_key(element, own), Body::Tombstone);
         }
-        if existed && life.deadline_ms.is_some() && self.cx.level >= Level::FINAL_DELETES {
+        if existed && life.deadline_ms.is_some() && self.cx.rules.ttls_follow_values() {
             let rows = self.rows;
             let is_last = || has_other_element(rows, element, life.cut).map(|other| !other);
             if self.cx.is_exact() && is_last()? {
@@ -229,7 +229,7 @@ impl<'a> Editor<'a> {
     fn detach_life(&mut self, key: &Bytes, record: Option<&Record>, has_removed: bool) -> Result<(), Fault> {
         let row = row::life_key(key);
         let life = life_of(record);
-        let has_unseen = !self.cx.is_exact() && self.cx.level >= Level::FINAL_DELETES;
+        let has_unseen = !self.cx.is_exact() && self.cx.rules.deletes_are_final();
         // A row with nothing but a birth is no lifetime.
         let is_birth = has_unseen && record.is_some() && Life { born: None, ..life.clone() } == Life::default();
         match record.filter(|_| !is_birth) {
@@ -315,7 +315,7 @@ impl<'a> Editor<'a> {
     fn expire(&mut self, key: &Bytes, after_ms: Option<u64>, renew: bool) -> Result<(), Fault> {
         let record = life_record(self.rows, key)?;
         let life = life_of(record.as_ref()).at(self.cx.stamp.hlc);
-        if is_plain(self.rows, key)? && kind_among(self.rows, key, &Kind::ALL, life.cut, self.cx.level)?.is_none() {
+        if is_plain(self.rows, key)? && kind_among(self.rows, key, &Kind::ALL, life.cut, self.cx.rules)?.is_none() {
             return Err(Error::wrong_type(key, None).into());
         }
         if !renew && life.deadline_ms.is_some() && (life.removed.is_none() || !self.is_empty(key, life.cut)?) {
@@ -333,7 +333,7 @@ impl<'a> Editor<'a> {
 
     /// Returns the [birth](Life::born) of the setting after `life`. A tombstone is born with its stamp, and needs none.
     fn birth(&self, key: &Bytes, life: &Life, has_deadline: bool) -> Result<Option<Hlc>, Fault> {
-        if self.cx.is_exact() || self.cx.level < Level::TAGGED {
+        if self.cx.is_exact() || !self.cx.rules.ends_are_kept() {
             return Ok(None);
         }
         if life.deadline_ms.is_some() || life.born.is_some() {
@@ -349,7 +349,7 @@ impl<'a> Editor<'a> {
     pub(crate) fn set_life(&mut self, key: &[u8], old: Option<&Record>, life: &Life) {
         if *life != Life::default() {
             self.write(row::life_key(key), life.body());
-        } else if !self.cx.is_exact() && self.cx.level >= Level::FINAL_DELETES {
+        } else if !self.cx.is_exact() && self.cx.rules.deletes_are_final() {
             // It must also win against an earlier lifetime that this replica has not seen.
             self.write(row::life_key(key), Body::Tombstone);
         } else if let Some(old) = old {
@@ -365,7 +365,7 @@ impl<'a> Editor<'a> {
             if self.rows.keys_of(&row)?.is_some_and(|keys| keys.is_empty()) { None } else { self.rows.get(&row)? };
         // Only an eventual epoch may look at a tombstone.
         let is_deleted = self.cx.mode == Mode::Eventual
-            && self.cx.level >= Level::FINAL_DELETES
+            && self.cx.rules.deletes_are_final()
             && matches!(record, Some(Record { body: Body::Removal { swept: false, .. }, .. }));
         let record = record.filter(|record| record.live().is_some());
         let life = self.life_from(key, record.as_ref());
@@ -379,7 +379,7 @@ impl<'a> Editor<'a> {
     }
 
     pub(crate) fn is_empty(&self, key: &[u8], cut: Hlc) -> Result<bool, Fault> {
-        Ok(kind_among(self.rows, key, &Kind::ALL, cut, Level::NEWEST)?.is_none())
+        Ok(kind_among(self.rows, key, &Kind::ALL, cut, Rules::NEWEST)?.is_none())
     }
 
     /// Returns the lifetime of a value at the time of this write.
@@ -396,7 +396,7 @@ impl<'a> Editor<'a> {
     }
 
     fn check_kind(&self, element: &Element, cut: Hlc) -> Result<(), Fault> {
-        read::check_kind(self.rows, &element.key, element.kind, cut, self.cx.level)
+        read::check_kind(self.rows, &element.key, element.kind, cut, self.cx.rules)
     }
 
     pub(crate) fn own_value(&self) -> Part {

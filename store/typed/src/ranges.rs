@@ -5,7 +5,7 @@
 //!   RESERVED · "" · 6 · 1 · start · end        any other range
 //! ```
 //!
-//! They are ordinary tombstones, so they stay as long as those of single keys. They need feature level 5.
+//! They are ordinary tombstones, so they stay as long as those of single keys.
 
 use bytes::Bytes;
 use duet_proto::{Epoch, KeyRange, Record, escape, next_key, row::RANGE_TOMBSTONES, unescape};

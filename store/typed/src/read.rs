@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use duet_proto::{
-    ActionResult, Attributes, Element, Entry, Error, Expiry, Hlc, Item, ItemPage, ItemScan, KeyRange, Kind, Level,
-    Resource, ScanLimit, TypedAction, limits,
+    ActionResult, Attributes, Element, Entry, Error, Expiry, Hlc, Item, ItemPage, ItemScan, KeyRange, Kind, Resource,
+    Rules, ScanLimit, TypedAction, limits,
     portion::{PAGE_BYTES, PAGE_PASSED},
     row::{self, Life},
 };
@@ -14,7 +14,7 @@ use crate::{
     parts::{Group, Groups, Parts, life, life_of},
 };
 
-/// Below [`Level::FINAL_DELETES`], the search for the type of a key gives up after this many elements that have ended.
+/// Without [`Rules::checks_types_fully`], the search for the type of a key gives up after this many elements that have ended.
 const ENDED_ELEMENTS: usize = 256;
 
 /// Returns an element, if it exists.
@@ -34,18 +34,18 @@ pub fn get(rows: &dyn Rows, element: &Element) -> Result<Option<Item>, Fault> {
 /// # Errors
 /// [`Fault`], also for a write.
 pub fn read(rows: &dyn Rows, action: &TypedAction) -> Result<ActionResult, Fault> {
-    read_at(rows, action, Level::NEWEST)
+    read_at(rows, action, Rules::NEWEST)
 }
 
 /// Runs an action that changes nothing, by the rules of a feature level.
-pub(crate) fn read_at(rows: &dyn Rows, action: &TypedAction, level: Level) -> Result<ActionResult, Fault> {
+pub(crate) fn read_at(rows: &dyn Rows, action: &TypedAction, rules: Rules) -> Result<ActionResult, Fault> {
     let found = find(rows, action)?;
     if let TypedAction::Get(Element { key, kind, .. }) | TypedAction::List { from: Element { key, kind, .. }, .. } =
         action
-        && level >= Level::FINAL_DELETES
+        && rules.checks_types_fully()
         && matches!(&found, ActionResult::Read { entries, .. } if entries.is_empty())
     {
-        check_kind(rows, key, *kind, life(rows, key)?.cut, level)?;
+        check_kind(rows, key, *kind, life(rows, key)?.cut, rules)?;
     }
     Ok(found)
 }
@@ -91,7 +91,7 @@ pub fn page(rows: &dyn Rows, scan: &ItemScan) -> Result<ItemPage, Fault> {
     if let Some((kind, key)) =
         scan.kind.zip(scan.range.only_key()).filter(|_| page == ItemPage::default() && scan.from.is_empty())
     {
-        check_kind(rows, key, kind, life(rows, key)?.cut, Level::NEWEST)?;
+        check_kind(rows, key, kind, life(rows, key)?.cut, Rules::NEWEST)?;
     }
     Ok(page)
 }
@@ -100,11 +100,11 @@ pub fn page(rows: &dyn Rows, scan: &ItemScan) -> Result<ItemPage, Fault> {
 ///
 /// # Errors
 /// [`Error::WrongType`] if it has a typed one.
-pub fn check_plain(rows: &dyn Rows, key: &Bytes, time: Hlc, level: Level) -> Result<(), Fault> {
+pub fn check_plain(rows: &dyn Rows, key: &Bytes, time: Hlc, rules: Rules) -> Result<(), Fault> {
     if is_plain(rows, key)? {
         return Ok(());
     }
-    match kind_among(rows, key, &Kind::ALL, life(rows, key)?.at(time).cut, level)? {
+    match kind_among(rows, key, &Kind::ALL, life(rows, key)?.at(time).cut, rules)? {
         None => Ok(()),
         found => Err(Error::wrong_type(key, found).into()),
     }
@@ -115,17 +115,17 @@ pub(crate) fn is_plain(rows: &dyn Rows, key: &Bytes) -> Result<bool, Fault> {
 }
 
 /// Refuses a second type for a key. If two sides of a partition have chosen differently, both values can be used.
-pub(crate) fn check_kind(rows: &dyn Rows, key: &Bytes, kind: Kind, cut: Hlc, level: Level) -> Result<(), Fault> {
+pub(crate) fn check_kind(rows: &dyn Rows, key: &Bytes, kind: Kind, cut: Hlc, rules: Rules) -> Result<(), Fault> {
     let mut other = is_plain(rows, key)?.then_some(None);
     for kinds in Kind::ALL.split(|other| *other == kind) {
         if let Some((first, last)) = kinds.first().zip(kinds.last())
             && !rows.is_gap(&row::rows_of_kinds(key, *first, *last))?
         {
-            other = other.or(kind_among(rows, key, kinds, cut, level)?.map(Some));
+            other = other.or(kind_among(rows, key, kinds, cut, rules)?.map(Some));
         }
     }
     match other {
-        Some(found) if kind_among(rows, key, &[kind], cut, level)?.is_none() => {
+        Some(found) if kind_among(rows, key, &[kind], cut, rules)?.is_none() => {
             Err(Error::wrong_type(key, found).into())
         }
         _ => Ok(()),
@@ -138,10 +138,10 @@ pub(crate) fn kind_among(
     key: &[u8],
     kinds: &[Kind],
     cut: Hlc,
-    level: Level,
+    rules: Rules,
 ) -> Result<Option<Kind>, Fault> {
     let Some((first, last)) = kinds.first().zip(kinds.last()) else { return Ok(None) };
-    let most = if level < Level::FINAL_DELETES { ENDED_ELEMENTS } else { usize::MAX };
+    let most = if rules.checks_types_fully() { usize::MAX } else { ENDED_ELEMENTS };
     first_kind(rows, &row::rows_of_kinds(key, *first, *last), cut, most)
 }
 

@@ -57,7 +57,7 @@ impl Direct {
     pub fn send(&mut self, request: Request, patience: Duration) -> Result<u64> {
         self.last += 1;
         let timeout_ms = u32::try_from(patience.as_millis())?;
-        self.connection.send(wire::encode_request(self.connection.version(), self.last, timeout_ms, &request)?)?;
+        self.connection.send(wire::encode_request(self.last, timeout_ms, &request))?;
         Ok(self.last)
     }
 
@@ -69,7 +69,7 @@ impl Direct {
         loop {
             match timeout(PATIENCE, self.answers.recv()).await {
                 Ok(Some(body)) => {
-                    let (answered, response) = wire::decode_response(self.connection.version(), &body)?;
+                    let (answered, response) = wire::decode_response(&body)?;
                     if answered == id {
                         return Ok(response);
                     }
@@ -150,7 +150,7 @@ impl Direct {
 
     async fn poured(&mut self) -> Result<()> {
         match timeout(PATIENCE, self.answers.recv()).await {
-            Ok(Some(body)) => match wire::decode_response(self.connection.version(), &body)?.1 {
+            Ok(Some(body)) => match wire::decode_response(&body)?.1 {
                 Response::Data(Answer { outcome: Outcome::Written(_), .. }) => Ok(()),
                 other => bail!("not written: {other:?}"),
             },

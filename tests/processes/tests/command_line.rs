@@ -114,7 +114,7 @@ fn a_saved_session_is_told_once_of_a_write_that_was_given_up() -> Result<()> {
         ensure!(output.status.success(), "{command}: {output:?}");
         Ok(output.stdout)
     };
-    succeed(&shell, "ns create carts --mode eventual --members 1,2")?;
+    succeed(&shell, "ns create carts --mode eventual --nodes 1,2")?;
     succeed(&shell, "put carts k old --copies 2")?;
 
     // Only node 1 gets the next write, and is given up.
@@ -136,7 +136,7 @@ fn a_saved_session_is_told_once_of_a_write_that_was_given_up() -> Result<()> {
 fn a_session_outlives_its_command() -> Result<()> {
     let mut shell = Shell::start(3)?;
     let created =
-        shell.run(&["--timeout", "20s", "ns", "create", "carts", "--mode", "eventual", "--members", "1,2"])?;
+        shell.run(&["--timeout", "20s", "ns", "create", "carts", "--mode", "eventual", "--nodes", "1,2"])?;
     ensure!(created.status.success(), "{created:?}");
     let file = shell.cluster.path("session").display().to_string();
     // Only one member gets the write. Then it is killed, so the next command finds only the other

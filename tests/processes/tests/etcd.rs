@@ -90,13 +90,6 @@ impl Drop for Watch {
     }
 }
 
-/// Waits until the cluster has every feature of this build.
-fn wait_for_level(cluster: &Cluster) -> Result<()> {
-    until("the feature level does not rise", || {
-        Ok(duet(cluster, &["-o", "json", "upgrade"])?.contains(&format!("\"level\":{}", duet_proto::Level::NEWEST)))
-    })
-}
-
 /// Returns a revision or another number, which JSON has as text.
 fn number(value: &Value) -> Result<u64> {
     value.as_str().with_context(|| format!("{value} is no number"))?.parse().context("a number")
@@ -302,7 +295,6 @@ fn a_revision_from_before_a_switch_is_compacted() -> Result<()> {
 #[ignore = "make test-all: needs other programs"]
 fn a_namespace_does_not_continue_a_deleted_one_with_its_name() -> Result<()> {
     let (cluster, _ports, urls) = serving("orders")?;
-    wait_for_level(&cluster)?;
     let ask = |path: &str, document: &Value| curl(&[], &format!("{}/v3/{path}", urls[0]), document);
     // The names of the keys: a1, a2, a3, b1, b2.
     let create = |keys: &[&str]| -> Result<u64> {
@@ -354,10 +346,8 @@ fn progress_is_not_reported_before_a_watch_begins() -> Result<()> {
 #[ignore = "make test-all: needs other programs"]
 fn terms_rise_with_each_leader_epoch_and_namespace() -> Result<()> {
     let (mut cluster, _ports, urls) = serving("orders")?;
-    wait_for_level(&cluster)?;
     // The third node asks the members.
-    let create =
-        |cluster: &Cluster| duet(cluster, &["ns", "create", "orders", "--members", "1,2", "--history", "10m"]);
+    let create = |cluster: &Cluster| duet(cluster, &["ns", "create", "orders", "--nodes", "1,2", "--history", "10m"]);
     create(&cluster)?;
     let mut highest = 0;
     let mut check = |what: &str| {
@@ -488,7 +478,6 @@ pub(crate) const FUTURE: &str = "etcdserver: mvcc: required revision is a future
 #[test]
 fn a_revision_that_cannot_be_read_fails_only_the_branch_that_runs() -> Result<()> {
     let (cluster, ports, _) = serving("config")?;
-    wait_for_level(&cluster)?;
     duet(&cluster, &["ns", "create", "config", "--history", "10m"])?;
     for (holds, inner, error) in [(true, false, None), (false, false, Some(FUTURE)), (false, true, None)] {
         let found = transaction_with_a_future_read(&ports[0], holds, inner)?;
@@ -547,7 +536,6 @@ fn a_member_that_is_down_stays_in_the_list() -> Result<()> {
 #[ignore = "make test-all: needs other programs"]
 fn requests_have_the_limits_of_etcd() -> Result<()> {
     let (cluster, _ports, urls) = serving("orders")?;
-    wait_for_level(&cluster)?;
     duet(&cluster, &["ns", "create", "orders", "--history", "10m"])?;
     let ask = |path: &str, document: &Value| curl(&[], &format!("{}/v3/{path}", urls[0]), document);
     until("a write succeeds", || Ok(ask("kv/put", &json!({ "key": "YQ==" }))?["error"].is_null()))?;

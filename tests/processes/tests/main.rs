@@ -34,6 +34,7 @@ mod programs;
 mod questions;
 mod refusals;
 mod released;
+mod released_after_kills;
 mod released_commands;
 mod saved_files;
 mod setup;

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use duet_client::NewNamespace;
 use duet_processes::{Cluster, Direct, Layout, Ledger, PATIENCE, binary, leader};
 use duet_proto::{
-    Admin, ClusterName, Consistency, DataRequest, Epoch, Error, KeyRange, Level, Mutation, NamespaceName, NodeId, Op,
-    Request, Resource, Response, Role, ScanLimit, frame, limits, wire,
+    Admin, ClusterName, Consistency, DataRequest, Epoch, Error, KeyRange, Mutation, NamespaceName, NodeId, Op,
+    Request, Resource, Response, Role, ScanLimit, limits, wire,
 };
 use duet_transport::{CertificateAuthority, Identity, Tls, Validity};
 use rand::{Rng, RngCore, SeedableRng};
@@ -32,13 +32,6 @@ async fn requests_that_are_too_large_or_invalid() -> Result<()> {
     Cluster::with(Layout::local(1), async |cluster| {
         create(cluster).await?;
         let mut direct = cluster.direct(1).await?;
-        let client = cluster.client().await?;
-        let raised = async {
-            while !client.upgrade().await.is_ok_and(|info| info.level >= Level::CLOCKS) {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
-        tokio::time::timeout(PATIENCE, raised).await.context("the feature level does not rise")?;
         let key = |length| "k".repeat(length);
         let value = |length| Bytes::from(vec![b'v'; length]);
         // Requests at the limit are accepted.
@@ -238,7 +231,7 @@ async fn malformed_frames() -> Result<()> {
             tokens: Vec::new(),
             consistency,
         });
-        let good = wire::encode_request(frame::VERSION, 7, 1000, &request)?.to_vec();
+        let good = wire::encode_request(7, 1000, &request).to_vec();
         let mut direct = cluster.direct(1).await?;
         for round in 0..500 {
             let mut bytes = good.clone();

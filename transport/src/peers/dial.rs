@@ -5,9 +5,9 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duet_proto::{
-    Build, DiskId, Error, Level, NodeId, Process,
-    founding::{Affiliation, GreetingFields},
-    frame::{self, ALPN_PEER, Hello, version_of},
+    Build, DiskId, Level, NodeId, Process,
+    founding::{Founding, GreetingFields},
+    frame::{self, ALPN_PEER, PEER_VERSION},
 };
 use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, ConnectionError};
@@ -45,16 +45,7 @@ const PEER_GREETING: usize = 64 << 10;
 /// The time for the first answer to an attempt. It is short, so that a healed network is noticed soon.
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The greeting of the connecting side in protocol version 1. The other side answers with
-/// [`Hello`].
-#[derive(Debug, Serialize, Deserialize)]
-struct PeerHello {
-    version: u32,
-    /// The sender. It must match the certificate.
-    node: NodeId,
-}
-
-/// The greeting of both sides from protocol version 2 on.
+/// The greeting of both sides.
 #[derive(Debug, Serialize, Deserialize)]
 struct Greeting {
     version: u32,
@@ -68,7 +59,7 @@ struct Greeting {
     process: Process,
 }
 
-/// The second part of a greeting, from protocol version 3 on.
+/// The second part of a greeting.
 #[derive(Debug, Serialize, Deserialize)]
 struct DiskGreeting {
     /// The sender's disk.
@@ -81,15 +72,12 @@ struct DiskGreeting {
     known: Vec<Position>,
 }
 
-/// What a peer has said about itself. The first release says nothing, and the disk is known from
-/// protocol version 3 on.
-#[derive(Debug, Default)]
+/// What a peer has said about itself.
+#[derive(Debug)]
 pub(super) struct Introduction {
-    pub(super) process: Option<Process>,
-    pub(super) start: Option<Beginning>,
-    pub(super) affiliation: Affiliation,
-    /// Whether it accepts a stream for each flow.
-    pub(super) all_flows: bool,
+    pub(super) start: Beginning,
+    /// The founding of its cluster, unless its disk is empty.
+    pub(super) founding: Option<Founding>,
 }
 
 /// The certificates for connections to peers, and the list of revoked ones. Both can be replaced.
@@ -104,13 +92,13 @@ struct Certificates {
 }
 
 impl PeerTls {
-    pub(crate) fn new(tls: &Tls, limits: &Limits, build: &Build) -> Result<PeerTls, TlsError> {
-        let client = PeerTls::config(tls, limits, build)?;
+    pub(crate) fn new(tls: &Tls, limits: &Limits) -> Result<PeerTls, TlsError> {
+        let client = PeerTls::config(tls, limits)?;
         Ok(PeerTls(Mutex::new(Certificates { client, tls: tls.clone(), renewals: 0 })))
     }
 
-    pub(crate) fn renew(&self, tls: &Tls, limits: &Limits, build: &Build) -> Result<(), TlsError> {
-        let client = PeerTls::config(tls, limits, build)?;
+    pub(crate) fn renew(&self, tls: &Tls, limits: &Limits) -> Result<(), TlsError> {
+        let client = PeerTls::config(tls, limits)?;
         let mut current = self.lock();
         *current = Certificates { client, tls: tls.clone(), renewals: current.renewals + 1 };
         Ok(())
@@ -138,9 +126,9 @@ impl PeerTls {
         self.lock().client.clone()
     }
 
-    fn config(tls: &Tls, limits: &Limits, build: &Build) -> Result<quinn::ClientConfig, TlsError> {
-        let mut client = tls.client(config::spoken_to_peers(build))?;
-        client.transport_config(config::transport(limits, config::signals(build)));
+    fn config(tls: &Tls, limits: &Limits) -> Result<quinn::ClientConfig, TlsError> {
+        let mut client = tls.client(&[ALPN_PEER])?;
+        client.transport_config(config::transport(limits, true));
         Ok(client)
     }
 
@@ -151,21 +139,16 @@ impl PeerTls {
 
 impl Peers {
     /// Exchanges greetings with a peer that has connected. Its certificate names `node`.
-    pub(crate) async fn admit(&self, connection: &Connection, node: NodeId, version: u32) -> Result<(), Refusal> {
+    pub(crate) async fn admit(&self, connection: &Connection, node: NodeId) -> Result<(), Refusal> {
         let (mut send, receive) = connection.accept_bi().await.map_err(|_| Refusal::Interrupted)?;
         let hello = FrameReader::new(receive, PEER_GREETING).next().await?.ok_or(Refusal::Malformed)?;
         // A node whose build is too old gets an answer too, as it names the level that the cluster
         // needs.
-        let (checked, answer) = if version == 1 {
-            let hello: PeerHello = frame::decode(&hello).map_err(|_| Refusal::Malformed)?;
-            (self.0.check_first(hello.version, hello.node, node), frame::encode(&Hello { version }))
-        } else {
-            (self.0.check(&hello, version, node).await, self.0.greeting(version))
-        };
+        let checked = self.0.check(&hello, node).await;
         if !matches!(checked, Ok(_) | Err(Refusal::Outdated)) || node == self.0.config.me {
             return Err(checked.err().unwrap_or(Refusal::ClaimedId));
         }
-        write_frame(&mut send, answer).await.map_err(|_| Refusal::Interrupted)?;
+        write_frame(&mut send, self.0.greeting()).await.map_err(|_| Refusal::Interrupted)?;
         send.finish().ok();
         match checked {
             Ok(introduction) => self.0.install(node, connection.clone(), false, introduction),
@@ -179,40 +162,28 @@ impl Peers {
 }
 
 impl Inner {
-    fn greeting(&self, version: u32) -> Bytes {
+    fn greeting(&self) -> Bytes {
         let PeersConfig { me: node, build, process, .. } = &self.config;
+        let level = *self.level.borrow();
         let greeting =
-            Greeting { version, node: *node, build: build.clone(), level: *self.level.borrow(), process: *process };
-        if version < 3 {
-            return frame::encode(&greeting);
-        }
+            Greeting { version: PEER_VERSION, node: *node, build: build.clone(), level, process: *process };
         let Beginning { disk, opened, registered, .. } = self.start();
         let disk = DiskGreeting { disk, opened, registered, known: self.disks().positions() };
-        match version {
-            3 => frame::encode(&(greeting, disk)),
-            _ => frame::encode(&(greeting, disk, self.greeting_fields())),
-        }
-    }
-
-    /// Checks a greeting in protocol version 1, which only the first release speaks.
-    fn check_first(&self, version: u32, claimed: NodeId, node: NodeId) -> Result<Introduction, Refusal> {
-        if version != 1 || !Build::first().supports(*self.level.borrow()) {
-            return Err(Refusal::Version);
-        }
-        if claimed == node { Ok(Introduction::default()) } else { Err(Refusal::ClaimedId) }
+        frame::encode(&(greeting, disk, self.greeting_fields()))
     }
 
     /// Checks the greeting of a peer whose certificate names `node`.
-    async fn check(&self, greeting: &[u8], version: u32, node: NodeId) -> Result<Introduction, Refusal> {
-        let (theirs, disk, affiliation) = read_greeting(greeting, version).map_err(|_| Refusal::Malformed)?;
-        if theirs.version != version {
+    async fn check(&self, greeting: &[u8], node: NodeId) -> Result<Introduction, Refusal> {
+        let (theirs, disk, GreetingFields { founding, .. }): (Greeting, DiskGreeting, _) =
+            frame::decode(greeting).map_err(|_| Refusal::Malformed)?;
+        if theirs.version != PEER_VERSION {
             return Err(Refusal::Version);
         }
         if theirs.node != node {
             return Err(Refusal::ClaimedId);
         }
         // This comes first, because each later refusal can end a node.
-        self.check_affiliation(node, &affiliation)?;
+        self.check_founding(founding.as_ref())?;
         if self.state().generation.is_lost(node) {
             return Err(Refusal::Lost);
         }
@@ -232,13 +203,8 @@ impl Inner {
             return Err(Refusal::Outdated);
         }
         self.check_process(node, theirs.process).await?;
-        let start = disk.map(|disk| self.check_disk(node, theirs.process, disk)).transpose()?;
-        Ok(Introduction {
-            process: Some(theirs.process),
-            start,
-            affiliation,
-            all_flows: theirs.build.newest >= Level::DISTANT_SITES,
-        })
+        let start = self.check_disk(node, theirs.process, disk)?;
+        Ok(Introduction { start, founding })
     }
 
     /// Learns the positions that a peer knows, and refuses the peer if its disk has gone back in
@@ -373,33 +339,18 @@ impl Inner {
             if self.state().generation.is_lost(node) {
                 return Err(Refusal::Lost);
             }
-            let protocol = tls::protocol(&connection).unwrap_or_default();
-            let version = version_of(&ALPN_PEER, &protocol).ok_or(Refusal::Version)?;
             let reason = |error| {
                 let refusal = refusal_of(error);
-                // A released node refuses without regard to the founding. From level 5 on, it is of another cluster.
-                if version >= 4 || *self.level.borrow() < Level::TAGGED {
-                    self.learn_from_refusal(refusal);
-                }
+                self.learn_from_refusal(refusal);
                 refusal
             };
             let (mut send, receive) = connection.open_bi().await.map_err(reason)?;
-            let hello = if version == 1 {
-                frame::encode(&PeerHello { version, node: self.config.me })
-            } else {
-                self.greeting(version)
-            };
-            write_frame(&mut send, hello).await.map_err(|_| Refusal::Interrupted)?;
+            write_frame(&mut send, self.greeting()).await.map_err(|_| Refusal::Interrupted)?;
             send.finish().ok();
             let Some(hello) = FrameReader::new(receive, PEER_GREETING).next().await? else {
                 return Err(connection.close_reason().map_or(Refusal::Malformed, reason));
             };
-            if version == 1 {
-                let hello: Hello = frame::decode(&hello).map_err(|_| Refusal::Malformed)?;
-                self.check_first(hello.version, node, node)
-            } else {
-                self.check(&hello, version, node).await
-            }
+            self.check(&hello, node).await
         };
         let result = greeting.await.and_then(|theirs| self.install(node, connection.clone(), true, theirs));
         if let Err(refusal) = result {
@@ -407,23 +358,6 @@ impl Inner {
         }
         result
     }
-}
-
-/// Reads a greeting of protocol version 2 or later.
-fn read_greeting(bytes: &[u8], version: u32) -> Result<(Greeting, Option<DiskGreeting>, Affiliation), Error> {
-    Ok(match version {
-        ..3 => (frame::decode(bytes)?, None, Affiliation::Unknown),
-        3 => {
-            let (greeting, disk): (Greeting, DiskGreeting) = frame::decode(bytes)?;
-            let has_catalog = disk.registered || greeting.level > Level::FIRST;
-            let affiliation = if has_catalog { Affiliation::Released(disk.disk) } else { Affiliation::Unknown };
-            (greeting, Some(disk), affiliation)
-        }
-        _ => {
-            let (greeting, disk, fields): (_, _, GreetingFields) = frame::decode(bytes)?;
-            (greeting, Some(disk), fields.founding.map_or(Affiliation::Unknown, Affiliation::Founded))
-        }
-    })
 }
 
 /// Sends an empty stream, and waits until the other side acknowledges it. Returns `false` if the

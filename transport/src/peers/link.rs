@@ -10,7 +10,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use duet_proto::{
     Flow, NodeId, Process,
-    founding::Affiliation,
+    founding::Founding,
     frame,
     limits::{NODES, PEER_FRAME},
 };
@@ -75,7 +75,7 @@ pub(super) struct Peer {
     /// The start that its last greeting described.
     pub(super) start: Option<Beginning>,
     /// Its cluster, by the same greeting.
-    pub(super) affiliation: Affiliation,
+    pub(super) founding: Option<Founding>,
     /// The remote address of its last connection.
     pub(super) seen: Option<SocketAddr>,
     pub(super) streams: Streams,
@@ -90,10 +90,8 @@ pub(super) struct Link {
     serial: u64,
     pub(super) connection: Connection,
     called: bool,
-    /// The process at the other end. The first release does not name it.
-    process: Option<Process>,
-    /// Whether the peer reads positions of disks.
-    positions: bool,
+    /// The process at the other end.
+    process: Process,
     since: Instant,
     /// When the certificates last passed their check.
     checked: Instant,
@@ -144,7 +142,7 @@ impl Link {
 impl Peer {
     /// Returns the connection in use if it leads to another process than this one.
     pub(super) fn other_process(&self, process: Process) -> Option<Connection> {
-        let link = self.links.last().filter(|link| link.process.is_some_and(|other| other != process))?;
+        let link = self.links.last().filter(|link| link.process != process)?;
         Some(link.connection.clone())
     }
 
@@ -179,14 +177,14 @@ impl Inner {
         node: NodeId,
         connection: Connection,
         called: bool,
-        Introduction { process, start, affiliation, all_flows }: Introduction,
+        Introduction { start, founding }: Introduction,
     ) -> Result<(), Refusal> {
         let mut state = self.state();
         if state.stopped {
             return Err(Refusal::Stopping);
         }
         // This node may have joined a cluster during the greeting.
-        self.check_affiliation(node, &affiliation)?;
+        self.check_founding(founding.as_ref())?;
         if state.generation.is_lost(node) {
             return Err(Refusal::Lost);
         }
@@ -198,19 +196,17 @@ impl Inner {
         state.refused.remove(&node);
         let peer = state.peers.entry(node).or_default();
         peer.seen = Some(connection.remote_address());
-        peer.start = start;
-        peer.affiliation = affiliation;
-        peer.streams.set_all_accepted(all_flows);
+        peer.start = Some(start);
+        peer.founding = founding;
         config::allow_streams(&connection, peer.streams.queues().len());
         self.distances.note(node, connection.rtt());
         let since = Instant::now();
-        let positions = start.is_some();
+        let process = start.process;
         let link = Link {
             serial,
             connection: connection.clone(),
             called,
             process,
-            positions,
             since,
             checked: since,
             renewals: self.config.tls.renewals(),
@@ -231,9 +227,7 @@ impl Inner {
         add(&self.config.counters.links, 1);
         tracing::info!(peer = %node, remote = %connection.remote_address(), called, "connected to a peer");
         tokio::spawn(receive(self.clone(), node, connection.clone(), start));
-        if config::signals(&self.config.build) {
-            tokio::spawn(receive_signals(self.clone(), node, connection.clone()));
-        }
+        tokio::spawn(receive_signals(self.clone(), node, connection.clone()));
         tokio::spawn(watch(self.clone(), node, connection.clone(), since));
         // `Endpoint::renew` does not see peers whose greeting was still under way.
         if tls::is_revoked(&connection, &self.config.tls.revoked()) { Err(Refusal::Revoked) } else { Ok(()) }
@@ -247,9 +241,9 @@ impl Inner {
             return;
         };
         while peer.pumps.try_join_next().is_some() {}
-        for (stream, outbox) in peer.streams.accepted() {
+        for (stream, outbox) in peer.streams.all() {
             outbox.set_taker(link.serial);
-            let connection = (link.connection.clone(), link.positions);
+            let connection = link.connection.clone();
             peer.pumps.spawn(pump(self.clone(), node, *stream, outbox.clone(), link.serial, connection));
         }
     }
@@ -310,9 +304,9 @@ async fn pump(
     (lane, flow): (Lane, Flow),
     outbox: Arc<Outbox>,
     serial: u64,
-    (connection, positions): (Connection, bool),
+    connection: Connection,
 ) {
-    let interval = (positions && lane == Lane::Gossip).then_some(POSITION_INTERVAL);
+    let interval = (lane == Lane::Gossip).then_some(POSITION_INTERVAL);
     if interval.is_none() && !outbox.filled(serial).await {
         return;
     }
@@ -326,7 +320,7 @@ async fn pump(
     // Messages promise only what is synced. So their receiver knows a position that covers them.
     let position = || {
         let synced = inner.config.disk.synced();
-        (positions && std::mem::replace(&mut told, synced) < synced).then(|| position_mark(synced))
+        (std::mem::replace(&mut told, synced) < synced).then(|| position_mark(synced))
     };
 
     if outbox.pump(serial, &mut stream, (position, interval), |bytes| add(sent, bytes as u64)).await {
@@ -341,7 +335,7 @@ async fn pump(
 }
 
 /// Receives the lanes of a connection.
-async fn receive(inner: Arc<Inner>, node: NodeId, connection: Connection, start: Option<Beginning>) {
+async fn receive(inner: Arc<Inner>, node: NodeId, connection: Connection, start: Beginning) {
     while let Ok(stream) = connection.accept_uni().await {
         let inner = inner.clone();
         let connection = connection.clone();
@@ -366,7 +360,7 @@ async fn receive_signals(inner: Arc<Inner>, node: NodeId, connection: Connection
 async fn receive_lane(
     inner: &Arc<Inner>,
     node: NodeId,
-    start: Option<Beginning>,
+    start: Beginning,
     mut reader: FrameReader,
 ) -> Result<(), Refusal> {
     let Some(hello) = reader.next().await? else { return Ok(()) };
@@ -375,10 +369,9 @@ async fn receive_lane(
     let into = inner.incoming.get(lane).ok_or(Refusal::Malformed)?;
     let counters = &inner.config.counters.lanes[lane];
     reader.set_limit(PEER_FRAME);
-    if let Some(Beginning { disk, process, .. }) = start {
-        let inner = inner.clone();
-        reader.on_position(move |synced| inner.disks().note(Position { node, disk, process, synced }));
-    }
+    let Beginning { disk, process, .. } = start;
+    let listener = inner.clone();
+    reader.on_position(move |synced| listener.disks().note(Position { node, disk, process, synced }));
     while let Some(body) = reader.next().await? {
         add(&counters.received, 1);
         add(&counters.received_bytes, body.len() as u64);

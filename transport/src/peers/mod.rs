@@ -24,7 +24,7 @@ use std::{
 use bytes::Bytes;
 use duet_proto::{
     Build, ClusterName, DiskId, Flow, Level, NodeId, PeerStatus, Process, RoundTrips,
-    founding::{Affiliation, ClusterIdentity, GreetingFields},
+    founding::{ClusterIdentity, Founding, GreetingFields},
     limits::PEER_FRAME,
     recovery::Generation,
 };
@@ -116,9 +116,6 @@ pub enum SendError {
     /// The message is larger than a frame may be.
     #[error("the message is larger than the limit for a frame")]
     TooLarge,
-    /// The peer's build does not know such messages.
-    #[error("the peer has an earlier build, which does not know this message")]
-    Unsupported,
 }
 
 /// The connections to the other nodes. It is cheap to clone.
@@ -275,11 +272,6 @@ impl Peers {
         state.refused.remove(&node);
     }
 
-    /// Returns the build of this node.
-    pub(crate) fn build(&self) -> &Build {
-        &self.0.config.build
-    }
-
     /// Refuses peers whose build does not support this feature level.
     pub fn require(&self, level: Level) {
         self.0.level.send_replace(level);
@@ -340,10 +332,10 @@ impl Peers {
         }
         for (node, peer) in &self.0.state().peers {
             let has_other_disk = peer.start.is_some_and(|start| cluster.disks.get(node) != Some(&start.disk));
-            let refusal = match &peer.affiliation {
-                affiliation if cluster.is_foreign(*node, affiliation) => Refusal::OtherFounding,
+            let refusal = match &peer.founding {
+                theirs if cluster.is_foreign(theirs.as_ref()) => Refusal::OtherFounding,
                 // It may have joined another cluster since its greeting, so both must greet again.
-                Affiliation::Unknown if has_other_disk => Refusal::Done,
+                None if has_other_disk => Refusal::Done,
                 _ => continue,
             };
             peer.links.iter().for_each(|link| refusal.close(&link.connection));
@@ -437,16 +429,14 @@ impl Peers {
     /// whose value is their time.
     ///
     /// # Errors
-    /// [`SendError`]. [`SendError::Unsupported`] if the peer has an earlier build, which does not
-    /// receive signals.
+    /// [`SendError`].
     pub fn signal(&self, node: NodeId, body: Bytes) -> Result<(), SendError> {
         let state = self.0.state();
         let peer = state.peers.get(&node).ok_or(SendError::Unknown)?;
         let link = peer.links.last().ok_or(SendError::Down)?;
         link.connection.send_datagram(body).map_err(|error| match error {
-            SendDatagramError::UnsupportedByPeer | SendDatagramError::Disabled => SendError::Unsupported,
             SendDatagramError::TooLarge => SendError::TooLarge,
-            SendDatagramError::ConnectionLost(_) => SendError::Down,
+            _ => SendError::Down,
         })
     }
 
@@ -553,14 +543,13 @@ impl Inner {
     }
 
     fn greeting_fields(&self) -> GreetingFields {
-        let ClusterIdentity { founding, founded_ms, excludes_released, .. } =
-            self.cluster.borrow().clone().unwrap_or_default();
-        GreetingFields { founding, founded_ms, excludes_released, ..GreetingFields::default() }
+        let ClusterIdentity { founding, founded_ms, .. } = self.cluster.borrow().clone().unwrap_or_default();
+        GreetingFields { founding, founded_ms, ..GreetingFields::default() }
     }
 
     /// Refuses a node of another cluster.
-    fn check_affiliation(&self, node: NodeId, affiliation: &Affiliation) -> Result<(), Refusal> {
-        let is_foreign = self.cluster.borrow().as_ref().is_some_and(|cluster| cluster.is_foreign(node, affiliation));
+    fn check_founding(&self, theirs: Option<&Founding>) -> Result<(), Refusal> {
+        let is_foreign = self.cluster.borrow().as_ref().is_some_and(|cluster| cluster.is_foreign(theirs));
         if is_foreign { Err(Refusal::OtherFounding) } else { Ok(()) }
     }
 

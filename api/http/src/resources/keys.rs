@@ -69,9 +69,7 @@ pub(crate) async fn expire(call: &Call) -> Answer {
 pub(crate) async fn delete(call: &Call) -> Answer {
     let key = call.key()?;
     match expectation(call)? {
-        Some(expect) if call.defer()? == Defer::Never && call.upgraded_node().is_some() => {
-            delete_if(call, key, expect).await?
-        }
+        Some(expect) if call.defer()? == Defer::Never => delete_if(call, key, expect).await?,
         expect => drop(change(call, Mutation { key, change: Change::Delete }, expect).await?),
     }
     done()

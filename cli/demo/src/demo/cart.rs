@@ -4,32 +4,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use duet_cli_common::failure::Failure;
-use duet_client::{ClientError, Element, Error, Map, Namespace};
+use duet_client::{Element, Map, Namespace};
 use duet_report::text::escape;
-use tokio::time::{Duration, Instant, sleep};
 
-use super::{PATIENCE, detail};
+use super::detail;
 
 const KEY: &str = "family-cart";
 
 /// Fills the cart before the partition.
 pub(super) async fn begin(carts: &Namespace) -> Result<(), Failure> {
-    // A new cluster reaches the feature level of maps and conflicts after a moment.
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match carts
-            .batch()
-            .add_once(Element::field(KEY, "apples"), "first", 2)
-            .add_to_field(KEY, "milk", 1)
-            .run()
-            .await
-        {
-            Err(ClientError::Cluster(Error::NeedsUpgrade { .. })) if Instant::now() < deadline => {
-                sleep(Duration::from_millis(100)).await;
-            }
-            done => return Ok(done.map(drop)?),
-        }
-    }
+    carts.batch().add_once(Element::field(KEY, "apples"), "first", 2).add_to_field(KEY, "milk", 1).run().await?;
+    Ok(())
 }
 
 /// Changes the cart on both sides, and shows what each one sees.

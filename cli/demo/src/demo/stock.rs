@@ -21,13 +21,7 @@ const SOLD_DEFERRED: i64 = 2;
 /// Fills the stock, and waits until the node that will be cut off has the stock and the setting.
 pub(super) async fn begin(client: &Client, alone: NodeId) -> Result<(), Failure> {
     create(client, NAMESPACE, NewNamespace::strong()).await?;
-    until("the cluster does not support deferred writes", async || {
-        match client.admin().change_settings(NAMESPACE, SettingsChange::default().deferred(true)).await {
-            Err(error) if error.needs_upgrade() => Ok(false),
-            changed => changed.map(|_| true),
-        }
-    })
-    .await?;
+    client.admin().change_settings(NAMESPACE, SettingsChange::default().deferred(true)).await?;
 
     let stock = client.namespace(NAMESPACE)?;
     stock.counter(KEY).set(TEA).await?;

@@ -58,9 +58,6 @@ use crate::args;
 /// The namespace for etcd clients, and the time for which it keeps earlier values.
 const ETCD_NAMESPACE: &str = "default";
 const ETCD_HISTORY: Duration = Duration::from_secs(3600);
-/// The time for a new cluster to reach its feature level, and the pause between two attempts.
-const LEVEL_TIMEOUT: Duration = Duration::from_secs(30);
-const LEVEL_PAUSE: Duration = Duration::from_millis(100);
 
 /// The time limit for nodes to become ready.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -185,16 +182,7 @@ impl Playground {
             Err(error) => return Err(error.into()),
         }
         let keep = Retention::Millis(ETCD_HISTORY.as_millis() as u64);
-        let deadline = Instant::now() + LEVEL_TIMEOUT;
-        loop {
-            match client.admin().set_history(ETCD_NAMESPACE, Some(keep)).await {
-                // A new cluster reaches its feature level when all nodes have told their builds.
-                Err(ClientError::Cluster(Error::NeedsUpgrade { .. })) if Instant::now() < deadline => {
-                    sleep(LEVEL_PAUSE).await;
-                }
-                set => break set.map(drop)?,
-            }
-        }
+        client.admin().set_history(ETCD_NAMESPACE, Some(keep)).await?;
         Ok(client.admin().set_closed(None, false).await?)
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use duet_cli_common::failure::Failure;
 use duet_client::{Client, ClientError};
 use duet_proto::{
-    Error, Hlc, Level, Mode, NamespaceId, NodeId, Record,
+    Error, Hlc, Mode, NamespaceId, NodeId, Record,
     recovery::{Replica, SurveyedNamespace},
     snapshot::{Capture, Contents, Publication, Row, SavedNamespace, SavedTimeline, SnapshotAnswer, SnapshotRequest},
 };
@@ -16,7 +16,7 @@ use duet_snapshot::block;
 use duet_transfer::snapshot::{Reservation, Source, ask, patient, unexpected};
 use futures::future::try_join_all;
 
-/// The reasons that a node gives, since 0.3.0, if its replica is empty. After any other error, it may still have a copy.
+/// The reasons that a node gives if its replica is empty. After any other error, it may still have a copy.
 const EMPTY: [&str; 2] = ["its replica is still catching up", "it is still receiving its first copy of the data"];
 
 /// The data to which a namespace goes back.
@@ -46,12 +46,11 @@ impl Fallbacks {
         let captures = try_join_all(survey.holders(entry).map(|(node, own)| capture(client, node, own))).await?;
         let saved = captures.iter().flatten().map(|capture| &capture.saved);
         let Some(newest) = saved.max_by_key(|saved| saved.coverage.last).cloned() else { return Ok(None) };
-        let with_answers = client.upgrade().await?.level >= Level::TAGGED;
         let sources = captures
             .into_iter()
             .flatten()
             .filter(|capture| contributes(&capture.saved, &newest, &entry.owed))
-            .map(|capture| Source::open(client, capture, with_answers))
+            .map(|capture| Source::open(client, capture))
             .collect();
         Ok(Some(Fallbacks { newest, sources, contents: Contents::default() }))
     }

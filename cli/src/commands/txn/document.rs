@@ -218,7 +218,7 @@ mod tests {
         let text = br#"{"compare":[{"key":"a","version":"1-5.0-1"},{"key":"b","absent":true}],
             "then":[{"put":"a","value":{"base64":"/w=="}},{"delete":"b"}],"read":["a"]}"#;
         let Op::Transaction { compares, then, otherwise, reads } = Transaction::parse(text).unwrap().op() else {
-            panic!("clusters of the first release must be able to run it")
+            panic!("it needs no batch")
         };
         assert_eq!(compares.len(), 2);
         assert_eq!(then, [Mutation::put("a", &b"\xff"[..]), Mutation::delete("b")]);

@@ -9,7 +9,6 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use duet_cli_common::{
-    entries::next_item,
     failure::{Exit, Failure},
     output::{count, label},
 };
@@ -98,8 +97,11 @@ impl Cursor {
     async fn advance(&mut self) -> Result<(), Failure> {
         let next = match self.scan.next().await {
             Some(entry) => entry.map(|entry| Some((Name::Key(entry.key), entry.stamp, entry.value))),
-            None => next_item(&mut self.items)
+            None => self
+                .items
+                .next()
                 .await
+                .transpose()
                 .map(|item| item.map(|item| (Name::Element(item.element), item.stamp, item.value))),
         };
         self.next =

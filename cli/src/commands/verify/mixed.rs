@@ -1,6 +1,6 @@
 //! Finds the keys that have values of two types. They arise if two sides of a partition choose different types.
 
-use duet_cli_common::{entries::next_item, failure::Failure, output::counted};
+use duet_cli_common::{failure::Failure, output::counted};
 use duet_client::Namespace;
 use duet_proto::{Element, Item, KeyRange};
 use duet_report::text::{Text, escape};
@@ -25,7 +25,7 @@ impl Mixed {
         let mut reached = None;
         let mut last = None::<Element>;
         let mut is_counted = false;
-        while let Some(Item { element, .. }) = next_item(&mut items).await? {
+        while let Some(Item { element, .. }) = items.next().await.transpose()? {
             while reached.as_ref().is_none_or(|key| *key < element.key)
                 && let Some(entry) = plain.next().await
             {

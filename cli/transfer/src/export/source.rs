@@ -12,9 +12,8 @@ use duet_cli_common::{
 use duet_client::{Client, ClientError, Error, KeyRange, Namespace, ScanLimit};
 use duet_proto::{Freshness, Mode, NamespaceInfo, NodeId, Op, Outcome};
 use duet_routing::Routed;
-use futures::future::join_all;
 
-use crate::{completeness::may_lack_writes, snapshot::current_among};
+use crate::snapshot::current_among;
 
 /// A namespace, and the facts that decide how it is read.
 pub(crate) struct Origin<'a> {
@@ -65,8 +64,10 @@ impl Origin<'_> {
     }
 
     async fn open_eventual(&self, namespace: &Namespace, range: &KeyRange) -> Result<Source, Failure> {
-        let failure = match self.with_quorum(namespace, range).await {
-            Ok(namespace) => return Ok(Source::of(namespace)),
+        // Such reads see all acknowledged writes.
+        let fresh = namespace.freshness(Freshness::Quorum);
+        let failure = match probe(&fresh, range).await {
+            Ok(()) => return Ok(Source::of(fresh)),
             Err(error) => Failure::from(error),
         };
         let lacks_replicas = matches!(failure.exit, Exit::Unhealthy | Exit::Unknown | Exit::Unreachable);
@@ -75,27 +76,6 @@ impl Origin<'_> {
         }
         let gap = format!("{} may lack writes, because too few replicas answer ({failure})", self.info.name);
         Ok(Source { gap: Some(gap), ..Source::of(self.best_replica(namespace.session(false), range).await) })
-    }
-
-    /// Returns a handle whose reads see all acknowledged writes of an eventual namespace.
-    async fn with_quorum(&self, namespace: &Namespace, range: &KeyRange) -> Result<Namespace, ClientError> {
-        let fresh = namespace.freshness(Freshness::Quorum);
-        match probe(&fresh, range).await {
-            Err(error) if error.needs_upgrade() => {}
-            answer => return answer.map(|()| fresh),
-        }
-
-        // Below feature level 4, the nodes cannot ask each other. A session that has read from enough members sees their writes, too.
-        let session = namespace.session(true);
-        let members = Vec::from_iter(self.info.members.iter().map(|member| session.on(*member).session(true)));
-        let answers = join_all(members.iter().map(|member| probe(member, range))).await;
-        let mut errors = Vec::from_iter(answers.into_iter().filter_map(Result::err));
-        if may_lack_writes(errors.len(), self.info.copies)
-            && let Some(error) = errors.pop()
-        {
-            return Err(error);
-        }
-        probe(&session, range).await.map(|()| session)
     }
 
     /// Returns a handle for one replica, if possible on the side of the majority.
@@ -157,9 +137,8 @@ async fn probe(namespace: &Namespace, range: &KeyRange) -> Result<(), ClientErro
 
 /// Returns the latest revision, if the namespace counts them.
 async fn revision(namespace: &Namespace) -> Result<Option<u64>, ClientError> {
-    match namespace.routing().run(Op::Batch { actions: Vec::new() }).await.map(|answer| answer.outcome) {
-        Ok(Outcome::Batch(result)) => Ok(Some(result.revision)),
-        Err(error) if !error.needs_upgrade() => Err(error),
+    match namespace.routing().run(Op::Batch { actions: Vec::new() }).await?.outcome {
+        Outcome::Batch(result) => Ok(Some(result.revision)),
         _ => Ok(None),
     }
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_cli_common::entries::{Listing, next_item};
+use duet_cli_common::entries::Listing;
 use duet_client::{ActionResult, ClientError, Namespace};
 use duet_proto::{Action, Element, Error, Expiry, KeyRange, Kind, Op, Outcome, TypedAction, number};
 use duet_routing::Routed;
@@ -69,7 +69,7 @@ impl Comparer {
         }
         match self.compare(record, ttl).await {
             Err(ClientError::Cluster(Error::WrongType { .. })) => Ok(Effect::Clashes),
-            Err(ClientError::Cluster(Error::Denied(_) | Error::NeedsUpgrade { .. })) => Ok(Effect::Unknown),
+            Err(ClientError::Cluster(Error::Denied(_))) => Ok(Effect::Unknown),
             effect => effect,
         }
     }
@@ -148,7 +148,7 @@ impl Comparer {
 }
 
 async fn has_typed(namespace: &Namespace, range: KeyRange) -> Result<bool, ClientError> {
-    Ok(next_item(&mut namespace.items(range)).await?.is_some())
+    Ok(namespace.items(range).next().await.transpose()?.is_some())
 }
 
 /// Returns whether the namespace is known to have no keys.

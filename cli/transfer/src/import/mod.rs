@@ -43,7 +43,7 @@ use duet_cli_common::{
     session::place,
 };
 use duet_client::Client;
-use duet_proto::{Action, LeaseChange, Level, Mutation, NamespaceName, Op, limits};
+use duet_proto::{Action, LeaseChange, Mutation, NamespaceName, Op, limits};
 use duet_report::text::{Named, some_of};
 use duet_routing::Routed;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -209,11 +209,7 @@ pub async fn import_file(client: &Client, args: &Import, trust: Trust) -> Result
     let leased = plan.findings.leased;
     let is_etcd = plan.findings.revision > 0;
     let revision = if is_etcd { continuity::revision(&namespace).await.ok().flatten() } else { None };
-    let elements = match client.upgrade().await.is_ok_and(|info| info.level >= Level::FINAL_DELETES) {
-        true if trust == Trust::Own => Elements::Restore,
-        true => Elements::Set,
-        false => Elements::RemoveAndAdd,
-    };
+    let elements = if trust == Trust::Own { Elements::Restore } else { Elements::Set };
     let target = Target {
         namespace,
         elements,
@@ -251,19 +247,15 @@ pub(crate) async fn may_replace(client: &Client, args: &Import) -> Result<bool, 
     Ok(!Comparison::of(&comparer, plan, None, args).await?.losses(args).is_empty())
 }
 
-/// Lets the revisions of a namespace continue above those of an etcd. Earlier releases have imported JSON without that, so
-/// only a snapshot makes it `required`.
+/// Lets the revisions of a namespace continue above those of an etcd. That needs the role admin, so only a snapshot
+/// makes it `required`.
 async fn exceed_revision(
     client: &Client,
     name: &NamespaceName,
     revision: u64,
     required: bool,
 ) -> Result<(), Failure> {
-    let raised = async {
-        continuity::reaches(client, Level::SAFEGUARDS).await?;
-        continuity::raise_revision(client, name, revision).await
-    };
-    match raised.await {
+    match continuity::raise_revision(client, name, revision).await {
         Ok(()) => say(format!("the revisions of {name} continue above those of etcd")),
         Err(failure) if required => return Err(failure.context("cannot continue the revisions of etcd")),
         Err(failure) => {

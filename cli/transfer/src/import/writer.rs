@@ -73,8 +73,6 @@ pub(super) enum Elements {
     Set,
     /// The same, also beside a value of another type.
     Restore,
-    /// Below feature level 4, a counter cannot be set. If two members run these two steps, the number counts twice.
-    RemoveAndAdd,
 }
 
 impl Elements {
@@ -86,10 +84,6 @@ impl Elements {
             (Elements::Restore, _) => vec![TypedAction::Restore(element, value)],
             (_, Some(sum)) if duet_proto::WayInBug::ImportsAdd.is_planted() => {
                 vec![TypedAction::Add(element, sum as i64)]
-            }
-            (Elements::RemoveAndAdd, Some(sum)) => {
-                let amount = sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
-                vec![TypedAction::Remove(element.clone()), TypedAction::Add(element, amount)]
             }
             _ => vec![TypedAction::Put(element, value)],
         }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use duet_cli_common::{entries::next_item, failure::Failure};
+use duet_cli_common::failure::Failure;
 use duet_client::{ActionResult, Items, KeyRange, Namespace, limits};
 
 use super::change::{Change, Version};
@@ -66,7 +66,7 @@ impl Difference {
     pub(super) async fn deletes_more(&mut self, change: &Change) -> Result<bool, Failure> {
         let (Name::Key(key), None) = (&change.name, &change.to) else { return Ok(false) };
         while self.last_typed.as_ref().is_some_and(|typed| typed < key) {
-            self.last_typed = next_item(&mut self.typed).await?.map(|item| item.element.key);
+            self.last_typed = self.typed.next().await.transpose()?.map(|item| item.element.key);
         }
         Ok(self.last_typed.as_ref() == Some(key))
     }
@@ -121,7 +121,7 @@ impl Versions {
             self.fetch(range).await?;
         }
         if self.page.is_empty()
-            && let Some(item) = next_item(&mut self.items).await?
+            && let Some(item) = self.items.next().await.transpose()?
         {
             let version = Version { value: item.value, expires_ms: item.deadline_ms, ..Version::default() };
             self.page.push_back((Name::Element(item.element), version));

@@ -9,7 +9,7 @@ use duet_cli_common::{
 };
 use duet_client::{Admin, Class, Client, ClientError};
 use duet_proto::{
-    Error, Level, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Query, RightsTable, content,
+    Error, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Query, RightsTable, content,
     enrolment::EnrolmentAdmin,
     snapshot::{Contents, Header, Publication, SavedNamespace, SnapshotAnswer, SnapshotRequest, Supplement},
 };
@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use super::{Input, Listing, Reservation, ask, patient, unexpected, warn_if_incomplete};
 use crate::{
     args::RestoreSnapshot,
-    continuity::{accept_deferred, can_fix_replicas, protect, reaches},
+    continuity::{accept_deferred, can_fix_replicas, protect},
 };
 
 /// The keys of clients in one request.
@@ -35,9 +35,6 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
     }
     let (mut input, header) = Input::open(&args.file)?;
     check_present(args, |name| header.namespaces.contains(name))?;
-    // A new cluster needs a moment to reach its feature level.
-    reaches(client, Level::DISASTERS).await?;
-    let drops_answers = input.supplement().has_answers && !reaches(client, Level::TAGGED).await?;
     let admin = patient(client);
     let selected = if args.namespaces.is_empty() { &header.namespaces } else { &args.namespaces };
     let existing = BTreeMap::from_iter(
@@ -67,8 +64,6 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
         args,
         header: &header,
         existing,
-        drops_answers,
-        has_dropped_answers: false,
         count: selected.len() as u32,
         reservations: Vec::new(),
         staged: BTreeMap::new(),
@@ -81,11 +76,6 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
     }
     let listing = restored?;
     printer.answer(&listing, || listing.render("restored"))?;
-    if restorer.has_dropped_answers {
-        return Err(Failure::incomplete(
-            "all data is restored, but without its idempotency keys, which need feature level 5; a repeated write runs again",
-        ));
-    }
     Ok(())
 }
 
@@ -93,7 +83,6 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
 async fn is_of_another_cluster(client: &Client, header: &Header, saved: &Supplement) -> Result<bool, ClientError> {
     let authority = match ask(&client.admin(), None, SnapshotRequest::Supplement).await {
         Ok(SnapshotAnswer::Supplement(own)) => own.authority,
-        Err(error) if error.needs_upgrade() => None,
         other => return Err(other.err().unwrap_or_else(unexpected)),
     };
     let has_other_authority = authority.zip(saved.authority).is_some_and(|(own, saved)| own != saved);
@@ -117,9 +106,6 @@ struct Restorer<'a> {
     existing: BTreeMap<NamespaceName, NamespaceInfo>,
     /// Whether the file comes from another cluster, whose revisions mean other changes.
     is_foreign: bool,
-    /// Whether the cluster is below feature level 5, and the file may have answers.
-    drops_answers: bool,
-    has_dropped_answers: bool,
     /// The number of ids in one reservation. A second one is needed only if the save had to begin a namespace again.
     count: u32,
     reservations: Vec<Reservation>,
@@ -178,10 +164,6 @@ impl Restorer<'_> {
 
     /// Restores the keys of clients before their data, so that a revoked one never sees it.
     async fn restore_clients(&self, saved: &Supplement) -> Result<(), Failure> {
-        if self.drops_answers && !saved.clients.is_empty() {
-            say("warning: below feature level 5, the cluster neither renews nor refuses the keys of invited clients");
-            return Ok(());
-        }
         for clients in saved.clients.chunks(KEYS_AT_ONCE) {
             let request = EnrolmentAdmin::Restore { clients: clients.into(), authority: saved.authority };
             self.admin.routing().run_repeatable(None, duet_proto::Admin::Enrolment(request.into())).await?;
@@ -278,12 +260,7 @@ impl Restorer<'_> {
         let began_ms = self.reservations.last().ok_or_else(unexpected)?.began_ms();
         let mut frame = input.read_for_restore(began_ms)?;
         let mut number = 0;
-        while let Frame::Block(mut block) = frame {
-            if self.drops_answers {
-                let stripped = duet_snapshot::block::without_answers(&block)?;
-                self.has_dropped_answers |= stripped != block;
-                block = stripped;
-            }
+        while let Frame::Block(block) = frame {
             let mut sending = JoinSet::new();
             for &node in members.iter().filter(|node| !self.failed.contains_key(node)) {
                 let admin = self.admin.clone();
@@ -324,18 +301,16 @@ impl Restorer<'_> {
         let nodes = Vec::from_iter(self.client.topology().await?.nodes.iter().map(|node| node.id));
         let known = join_all(nodes.iter().map(|node| self.known_namespaces(*node))).await;
 
-        let fate = match self.client.upgrade().await?.level >= Level::TAGGED {
-            true => "will be listed by duet conflicts",
-            false => "will be dropped",
-        };
         let mut outdated = Vec::new();
         for (node, known) in nodes.into_iter().zip(known) {
             let may_serve = |info: &NamespaceInfo| {
                 info.members.contains(&node) && known.as_ref().is_none_or(|known| known.contains(&info.id))
             };
             let names = Vec::from_iter(eventual.iter().filter(|info| may_serve(info)).map(|info| &info.name));
-            let effect =
-                format!("it serves the earlier data of {}, and its further writes there {fate}", some_of(&names));
+            let effect = format!(
+                "it serves the earlier data of {}, and its further writes there will be listed by duet conflicts",
+                some_of(&names)
+            );
             match known {
                 _ if names.is_empty() => {}
                 Some(_) => outdated.push(format!("node {node} is cut off: {effect}")),

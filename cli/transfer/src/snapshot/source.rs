@@ -19,7 +19,6 @@ pub struct Source {
     /// The node's description of the capture.
     pub capture: Capture,
     admin: Admin,
-    with_answers: bool,
     reading: JoinSet<Result<SnapshotAnswer, ClientError>>,
     records: VecDeque<(Bytes, Record)>,
     /// The answers that [`Source::upcoming`] has passed. They follow the last record.
@@ -28,16 +27,10 @@ pub struct Source {
 
 impl Source {
     /// Returns a reader at the beginning of a capture.
-    pub fn new(client: &Client, capture: Capture) -> Source {
-        Source::open(client, capture, false)
-    }
-
-    /// The same, also for the answers to writes with an idempotency key. They need feature level 5.
-    pub fn open(client: &Client, capture: Capture, with_answers: bool) -> Source {
+    pub fn open(client: &Client, capture: Capture) -> Source {
         let mut source = Source {
             capture,
             admin: patient(client),
-            with_answers,
             reading: JoinSet::new(),
             records: VecDeque::new(),
             answers: VecDeque::new(),
@@ -72,7 +65,7 @@ impl Source {
     fn read_ahead(&mut self, cursor: Bytes) {
         let admin = self.admin.clone();
         let node = self.capture.saved.source;
-        let read = if self.with_answers { SnapshotRequest::ReadWithAnswers } else { SnapshotRequest::Read };
+        let read = SnapshotRequest::ReadWithAnswers;
         self.reading.spawn(async move { ask(&admin, Some(node), read(cursor)).await });
     }
 }

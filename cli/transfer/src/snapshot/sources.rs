@@ -70,7 +70,6 @@ pub struct Sources<'a> {
     client: &'a Client,
     history: bool,
     local: bool,
-    with_answers: bool,
     current: BTreeSet<NodeId>,
     /// Whether no node could read the catalog with a quorum.
     pub(super) lacks_catalog: bool,
@@ -86,7 +85,6 @@ impl<'a> Sources<'a> {
             client,
             history,
             local,
-            with_answers: false,
             current: BTreeSet::new(),
             lacks_catalog: false,
             failures: BTreeMap::new(),
@@ -126,11 +124,7 @@ impl<'a> Sources<'a> {
         let newest = descriptions.into_iter().max_by_key(|(_, header, _)| header.last_timestamp);
         let (node, header, all) = newest.ok_or_else(|| most_telling(errors))?;
         match ask(&admin, Some(node), SnapshotRequest::Supplement).await {
-            Ok(SnapshotAnswer::Supplement(supplement)) => {
-                self.with_answers = supplement.has_answers;
-                Ok((header, supplement, all))
-            }
-            Err(error) if error.needs_upgrade() => Ok((header, Supplement::default(), all)),
+            Ok(SnapshotAnswer::Supplement(supplement)) => Ok((header, supplement, all)),
             other => Err(other.err().unwrap_or_else(unexpected)),
         }
     }
@@ -154,7 +148,7 @@ impl<'a> Sources<'a> {
             }
             match self.capture(node, info, &frontiers).await {
                 Ok(capture) if self.doubt(&capture.saved, info).is_none() => {
-                    return Ok(Source::open(self.client, capture, self.with_answers));
+                    return Ok(Source::open(self.client, capture));
                 }
                 Ok(capture) => captures.push(capture),
                 Err(error) => {
@@ -166,7 +160,7 @@ impl<'a> Sources<'a> {
         let best = captures.into_iter().max_by_key(|Capture { saved, .. }| {
             (saved.epoch >= info.epoch, self.current.contains(&saved.source), saved.covers.len(), saved.coverage.last)
         });
-        best.map(|capture| Source::open(self.client, capture, self.with_answers)).ok_or_else(|| most_telling(errors))
+        best.map(|capture| Source::open(self.client, capture)).ok_or_else(|| most_telling(errors))
     }
 
     /// Returns the reason why a capture may lack acknowledged changes.

@@ -36,7 +36,7 @@ class Clock:
         self._heard = -math.inf
 
     def note(self, response: httpx.Response) -> None:
-        """Learns from the answer to a request for data. Before feature level 5, an answer has no time."""
+        """Learns from the answer to a request for data. An answer of `duet web` has no time."""
         text = response.headers.get("duet-time-ms", "")
         if text.isdecimal():
             self._offset_ms = int(text) - time.monotonic() * 1000

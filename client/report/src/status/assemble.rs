@@ -59,7 +59,6 @@ pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) ->
     cluster.add_outboxes(reports);
     cluster.add_cut_off(reports, now.as_millis() as u64);
 
-    // The first release does not tell these.
     let mut ends = parts(reports, |report| report.certificates.clone());
     ends.retain(|_, ends| !ends.is_empty());
     cluster.add_certificates(&statuses, &ends, i64::try_from(now.as_secs()).unwrap_or(i64::MAX));

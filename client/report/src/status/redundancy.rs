@@ -101,7 +101,7 @@ fn runs(member: &MemberRow) -> bool {
     member.replica.as_ref().is_some_and(|replica| replica.role != GroupRole::Failed)
 }
 
-/// Returns whether a member counts for a write. Below feature level 4, no node is described, and all vote.
+/// Returns whether a member counts for a write. If no node is described, all count.
 fn counts(row: &NamespaceRow, member: &MemberRow, nodes: &[NodeFacts]) -> bool {
     row.id != NamespaceId::SYSTEM.0
         || nodes.is_empty()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use duet_proto::{Level, NodeId, planted_bug};
+use duet_proto::{NodeId, planted_bug};
 use duet_store::Remaining;
 use raft::{ProgressState, SnapshotStatus};
 
@@ -94,9 +94,7 @@ impl Group {
 
     fn announce_copy(&mut self, to: NodeId, notice: CopyNotice, cx: &mut StepContext<'_>) {
         self.copies.note(self.node, to, notice, cx.now);
-        if cx.config.level() >= Level::TAGGED {
-            notify_members(self.id, &self.raw, &Item::Copy { to, notice }, cx);
-        }
+        notify_members(self.id, &self.raw, &Item::Copy { to, notice }, cx);
     }
 
     /// Announces the copies that are past their snapshot. Returns the followers whose copies continue.

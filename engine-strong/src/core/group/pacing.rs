@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use duet_proto::{Level, NamespaceId, NodeId, planted_bug};
+use duet_proto::{NamespaceId, NodeId, planted_bug};
 
 use super::{Group, StepContext, notify_members};
 use crate::core::{backlogs::Backlog, snapshot_send::SendState, wire::Item};
@@ -37,9 +37,7 @@ impl Group {
     fn limit_writers(&self, rate: u64, cx: &mut StepContext<'_>) {
         cx.config.throttle.limit(self.id.namespace, rate, cx.now);
         planted_bug!(cx.config, ProposalsOutrunTheStore, return);
-        if cx.config.level() >= Level::TAGGED {
-            notify_members(self.id, &self.raw, &Item::Throttle { term: self.raw.raft.term, rate }, cx);
-        }
+        notify_members(self.id, &self.raw, &Item::Throttle { term: self.raw.raft.term, rate }, cx);
     }
 
     /// Returns the lowest rate of the stores that must not fall behind: this one, and on a leader those of the needed followers.
@@ -54,9 +52,7 @@ impl Group {
     /// Tells the leader if this follower's store is behind.
     fn report_backlog(&self, cx: &mut StepContext<'_>) {
         planted_bug!(cx.config, BacklogsUnreported, return);
-        if let Some((leader, rate)) = self.leader().zip(cx.store.write_rate())
-            && cx.config.level() >= Level::TAGGED
-        {
+        if let Some((leader, rate)) = self.leader().zip(cx.store.write_rate()) {
             let has_writers = self.last_client_write.is_some_and(|written| cx.now < written + WRITERS_STAY);
             cx.out.push(leader, self.id, &Item::Backlog(Backlog { rate, has_writers }));
         }

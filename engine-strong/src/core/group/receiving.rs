@@ -1,7 +1,7 @@
 //! The way of a peer's message to Raft. Appends wait in the [intake](duet_store::intake) while the store is behind, or the
 //! [applier](catch_up).
 
-use duet_proto::{Level, NodeId, planted_bug};
+use duet_proto::{NodeId, planted_bug};
 use duet_store::{prefetch_later, prefetch_soon};
 use raft::eraftpb::{Entry, Message, MessageType};
 use tokio::sync::OwnedSemaphorePermit;
@@ -105,10 +105,6 @@ impl Group {
     fn intake_rate(&self, cx: &StepContext<'_>) -> Option<u64> {
         let rate = cx.store.write_rate()?;
         let is_learner = self.conf().learners.contains(&self.node.0.into());
-        if !is_learner && cx.config.level() < Level::TAGGED {
-            // The leader cannot learn of the backlog, so it would not limit the writers.
-            return None;
-        }
         let limit = cx.config.throttle.limit_of(self.id.namespace, cx.now);
         let limit = limit.filter(|limit| limit / 2 <= rate && !is_learner).unwrap_or(0);
         // Each member has that limit for its own clients. One more share is for catching up.

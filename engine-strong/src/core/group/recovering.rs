@@ -9,7 +9,7 @@ use super::{Group, StepContext};
 use crate::{
     GroupError, RecoveryStep,
     core::members,
-    machine::{Command, join},
+    machine::{Command, version_at},
 };
 
 impl Group {
@@ -69,12 +69,10 @@ impl Group {
     fn force(&mut self, learners: &BTreeSet<NodeId>, revision: u64, bars_renewals: bool, cx: &StepContext<'_>) {
         let mut entries = vec![members::forced_entry(self.node, learners)];
         if self.id.namespace != NamespaceId::SYSTEM {
-            let command = Command::RaiseRevision { request: cx.requests.next(), revision };
-            let mut data = Vec::new();
-            join(&mut data, &command.encode(), command.version());
+            let mut data = vec![version_at(cx.config.level())];
+            data.extend(Command::RaiseRevision { request: cx.requests.next(), revision }.encode());
             if bars_renewals {
-                let command = Command::BarRenewals { request: cx.requests.next() };
-                join(&mut data, &command.encode(), command.version());
+                data.extend(Command::BarRenewals { request: cx.requests.next() }.encode());
             }
             entries.push(Entry { data, ..Entry::default() });
         }

@@ -1,6 +1,6 @@
 //! A follower whose store is behind with its compaction.
 
-use duet_proto::{LeaseChange, LeaseId, Level};
+use duet_proto::{LeaseChange, LeaseId};
 
 use super::{
     behind::{absent_from_large_group, led_by_one, led_by_one_with},
@@ -32,7 +32,6 @@ impl Script {
 #[test]
 fn appends_beyond_the_bound_are_dropped_and_sent_again() {
     let mut script = led_by_one_with(|config| {
-        config.level = Arc::new(Level::NEWEST.0.into());
         config.tails_bytes = VALUE_BYTES * 5 / 2;
     });
     script.outrun_store();
@@ -47,7 +46,6 @@ fn appends_beyond_the_bound_are_dropped_and_sent_again() {
 #[test]
 fn a_follower_without_room_for_appends_refuses_renewals_and_catches_up() {
     let mut script = led_by_one_with(|config| {
-        config.level = Arc::new(Level::NEWEST.0.into());
         config.tails_bytes = 0;
     });
     script.outrun_store();

@@ -1,6 +1,5 @@
 //! Copies to node 4 that meet elections and pauses, while a writer keeps the log moving.
 
-use duet_proto::Level;
 use raft::eraftpb::MessageType;
 
 use super::*;
@@ -22,7 +21,6 @@ impl BusyCopy {
     /// Lets node 1 send a snapshot for eight seconds, which is not enough for all of it.
     fn begin() -> BusyCopy {
         let configure = |config: &mut Config| {
-            config.level = Arc::new(Level::NEWEST.0.into());
             config.keep_bytes = KEPT_BYTES;
             config.piece_bytes = 4 << 10;
         };

@@ -188,7 +188,7 @@ fn from_level_5_on_an_expiry_does_not_beat_the_late_write_that_has_replaced_its_
     let ending = Record { stamp: stamp(40), body: Body::Value("first".into()).ending_at(b"k", 1000) };
     let renewed = Record::value(stamp(50), "renewed".into());
 
-    for (level, survivor) in [(Level::DISASTERS, None), (Level::TAGGED, Some((stamp(50), "renewed".into())))] {
+    for (level, survivor) in [(Level(4), None), (Level(5), Some((stamp(50), "renewed".into())))] {
         let store = MemoryStore::new();
         let mut machine = owed(&store);
         let late = |index, record: &Record| {

@@ -14,7 +14,7 @@ use duet_proto::{
     limits,
 };
 
-use super::{Goal, Plan, changing, invalid, level, nodes, teams};
+use super::{Goal, Plan, changing, invalid, nodes, teams};
 use crate::catalog::{Entry, Key, NodeState, View};
 
 /// A node becomes a signer by default while the cluster has fewer than these.
@@ -41,7 +41,6 @@ pub struct Newcomer {
 
 /// Plans a request of an administrator.
 pub(super) fn administer(view: &View, request: &EnrolmentAdmin, now_ms: u64) -> Result<Plan, Error> {
-    level::needs(view, Level::TAGGED, "invitations")?;
     match request {
         EnrolmentAdmin::List => Ok(Plan::new(Goal::Done)),
         EnrolmentAdmin::Invite { invitation, .. } if view.invitations.contains_key(invitation) => {
@@ -105,7 +104,7 @@ pub(crate) fn with_inviter(plan: Plan, view: &View, request: &EnrolmentAdmin, wh
     };
     match request {
         EnrolmentAdmin::Invite { invitation, .. }
-            if !view.invitations.contains_key(invitation) && view.cluster_level().level >= Level::SAFE_DEFAULTS =>
+            if !view.invitations.contains_key(invitation) && view.cluster_level().level > Level::OLDEST_SERVED =>
         {
             plan.put(Key::Inviter(*invitation), &name)
         }

@@ -9,11 +9,14 @@
 //! Without the first step, an operator could return to an old build at the last moment:
 //!
 //! ```text
-//!   1, 2 and 3 support level 2 ─ 3 stops, to go back ─ level: 2 ─ 1 writes a new command
+//!   1, 2 and 3 support level 6 ─ 3 stops, to go back ─ level: 6 ─ 1 writes a new command
 //!   3 starts with the old build and stops at the command, which it can neither read nor skip
 //! ```
+//!
+//! A level that this build does not serve rises in one step, without these precautions. Otherwise a cluster with a lost node
+//! would never serve again.
 
-use duet_proto::{Boot, Build, DiskId, Error, Level, NamespaceName, NodeBuild, NodeId, Process, UpgradeInfo};
+use duet_proto::{Boot, DiskId, Error, Level, NamespaceName, NodeBuild, NodeId, Process, UpgradeInfo};
 
 use super::{Goal, Plan, counters, invalid};
 use crate::catalog::{BuildRecord, ClusterLevel, Key, Secret, View};
@@ -46,12 +49,31 @@ pub(crate) fn refuse_copy(view: &View, me: NodeId, process: Process) -> Option<S
     })
 }
 
-/// Plans the next step towards a higher level, if every node is ready for it. `secret` becomes that of the cluster
-/// at the level that has one.
-pub(crate) fn advance(view: &View, secret: &Secret) -> Option<Plan> {
+/// Adds the level and the secret to the plan that creates the catalog.
+pub(crate) fn found_at(founding: Plan, level: Level, secret: &Secret) -> Plan {
+    founding.put(Key::Level, &ClusterLevel { level, raising: None, held: false }).put(Key::Secret, secret)
+}
+
+/// Plans the step from any level that this build does not serve to the first one that it does. `secret` becomes that of the
+/// cluster, unless it has one.
+pub(crate) fn lift(view: &View, secret: &Secret) -> Option<Plan> {
+    let now = view.cluster_level();
+    if view.next.is_none() || now.level.is_served() || now.held {
+        return None;
+    }
+    let after = ClusterLevel { level: Level::OLDEST_SERVED, raising: None, held: false };
+    let plan = Plan::new(Goal::Done).replace(Key::Level, view.level.as_ref(), &after);
+    Some(if view.secret.is_none() { plan.replace(Key::Secret, None, secret) } else { plan })
+}
+
+/// Plans the next step from a served level towards a higher one, if every node is ready for it.
+pub(crate) fn advance(view: &View) -> Option<Plan> {
     let now = view.cluster_level();
     let next = now.raising.unwrap_or(now.level.next());
-    if now.held || !has_next(view, next) || blocked(view, next, now.raising.is_some()).next().is_some() {
+    if now.held || !now.level.is_served() {
+        return None;
+    }
+    if !has_next(view, next) || blocked(view, next, now.raising.is_some()).next().is_some() {
         return None;
     }
     let after = match now.raising {
@@ -62,8 +84,6 @@ pub(crate) fn advance(view: &View, secret: &Secret) -> Option<Plan> {
     let plan = Plan::new(Goal::Done)
         .replace(Key::Level, view.level.as_ref(), &after)
         .compare(Key::Next, Some(view.next.as_ref()?.stamp));
-    let plan =
-        if after.level >= Level::SAFEGUARDS && view.secret.is_none() { plan.create_secret(secret) } else { plan };
     Some(view.active().fold(plan, |plan, (node, entry)| {
         plan.compare(Key::Node(node), Some(entry.stamp))
             .compare(Key::Build(node), view.builds.get(&node).map(|entry| entry.stamp))
@@ -90,7 +110,7 @@ pub(crate) fn info(view: &View) -> UpgradeInfo {
     let ClusterLevel { level, raising, held } = view.cluster_level();
     let next = raising.unwrap_or(level.next());
     let mut blocks: std::collections::BTreeMap<_, _> = blocked(view, next, raising.is_some()).collect();
-    if !has_next(view, next) {
+    if !level.is_served() || !has_next(view, next) {
         blocks.clear();
     }
     let nodes = view.active().map(|(node, _)| {
@@ -120,7 +140,7 @@ fn blocked(view: &View, next: Level, raising: bool) -> impl Iterator<Item = (Nod
         let why = match current(view, node) {
             // The node has an id and no data yet. Its build is checked when it joins.
             _ if entry.record.boot == Boot(0) => return None,
-            None => format!("its latest start has reported no build, as {} does not", Build::first()),
+            None => "its latest start has not reported its build yet".to_owned(),
             Some(record) if !record.build.supports(next) => format!("it runs {}", record.build),
             Some(record) if raising && record.ready < next => {
                 "it has yet to note the new level on its disk; is it running?".to_owned()
@@ -132,74 +152,78 @@ fn blocked(view: &View, next: Level, raising: bool) -> impl Iterator<Item = (Nod
     missing.chain(known)
 }
 
-/// Refuses a feature that needs a higher level than the cluster has.
-pub(crate) fn needs(view: &View, needs: Level, what: &str) -> Result<(), Error> {
-    counters(view)?;
-    let has = view.cluster_level().level;
-    if has < needs { Err(Error::NeedsUpgrade { what: what.into(), needs, has }) } else { Ok(()) }
-}
-
 #[cfg(test)]
 mod tests {
+    use duet_proto::{Admin, Build};
+
     use super::*;
     use crate::catalog::{
         encode,
         plan::tests::{Store, nodes},
     };
 
-    /// Starts a node. Builds of the first release report nothing.
-    fn start(store: &mut Store, node: u32, boot: u64, newest: Option<u32>, ready: u32) {
+    const LAST: Level = Level::OLDEST_SERVED;
+    const NEXT: Level = Level(LAST.0 + 1);
+
+    /// Returns a cluster of three nodes at a level. None of them has reported its build.
+    fn at(level: Level) -> Store {
+        let mut store = Store::founded();
+        store.commit(&Plan::new(Goal::Done).put(Key::Level, &ClusterLevel { level, raising: None, held: false }));
+        store
+    }
+
+    /// Starts a node with a build that supports `newest`, and with `ready` on its disk.
+    fn start(store: &mut Store, node: u32, boot: u64, newest: Level, ready: Level) {
         store.register(node, boot);
-        let Some(newest) = newest else { return };
-        let build = Build { newest: Level(newest), ..Build::new("2") };
-        let record = BuildRecord { process: Process { boot: Boot(boot), word: 0 }, build, ready: Level(ready) };
+        let build = Build { newest, ..Build::new("2") };
+        let record = BuildRecord { process: Process { boot: Boot(boot), word: 0 }, build, ready };
         let plan = report_build(&store.view(), NodeId(node), &record).expect("it is news");
         assert!(store.commit(&plan));
         assert_eq!(report_build(&store.view(), NodeId(node), &record), None, "it is said once");
     }
 
     fn raise(store: &mut Store) -> UpgradeInfo {
-        let plan = advance(&store.view(), &Secret::default()).expect("every node is ready");
+        let plan = advance(&store.view()).expect("every node is ready");
         assert!(store.commit(&plan));
         info(&store.view())
     }
 
     /// Returns the nodes that prevent the next step.
     fn blocking(store: &Store) -> Vec<NodeId> {
-        assert_eq!(advance(&store.view(), &Secret::default()), None);
+        assert_eq!(advance(&store.view()), None);
         let blocks = |node: NodeBuild| node.blocks.is_some().then_some(node.node);
         info(&store.view()).nodes.into_iter().filter_map(blocks).collect()
     }
 
     #[test]
     fn the_level_rises_in_two_steps_once_every_node_supports_it() {
-        let mut store = Store::founded();
+        let mut store = at(LAST);
         assert_eq!(blocking(&store), [], "no build knows a higher one");
-        start(&mut store, 1, 2, Some(2), 1);
-        start(&mut store, 2, 2, Some(2), 1);
+        start(&mut store, 1, 2, NEXT, LAST);
+        start(&mut store, 2, 2, NEXT, LAST);
         assert_eq!(blocking(&store), nodes(&[3]));
-        start(&mut store, 3, 2, Some(2), 1);
+        start(&mut store, 3, 2, NEXT, LAST);
         let now = raise(&mut store);
-        assert_eq!((now.level, now.raising), (Level(1), Some(Level(2))));
+        assert_eq!((now.level, now.raising), (LAST, Some(NEXT)));
         assert!(set(&store.view(), true).is_err(), "disks may say so already");
+
         // A node that goes back before its disk is ready keeps the cluster where it is.
-        start(&mut store, 1, 3, Some(2), 2);
-        start(&mut store, 2, 3, Some(2), 2);
-        start(&mut store, 3, 3, None, 0);
+        start(&mut store, 1, 3, NEXT, NEXT);
+        start(&mut store, 2, 3, NEXT, NEXT);
+        start(&mut store, 3, 3, LAST, LAST);
         assert_eq!(blocking(&store), nodes(&[3]));
-        start(&mut store, 3, 4, Some(2), 2);
+        start(&mut store, 3, 4, NEXT, NEXT);
         let now = raise(&mut store);
-        assert_eq!((now.level, now.raising), (Level(2), None));
+        assert_eq!((now.level, now.raising), (NEXT, None));
         assert_eq!(blocking(&store), []);
-        assert!(needs(&store.view(), Level(2), "timestamps").is_ok());
     }
 
     #[test]
     fn a_start_with_an_old_build_makes_the_last_step_fail() {
-        let mut store = Store::founded();
-        (1..=3).for_each(|node| start(&mut store, node, 2, Some(2), 2));
+        let mut store = at(LAST);
+        (1..=3).for_each(|node| start(&mut store, node, 2, NEXT, NEXT));
         raise(&mut store);
-        let last = advance(&store.view(), &Secret::default()).expect("every node is ready");
+        let last = advance(&store.view()).expect("every node is ready");
         store.register(2, 3);
         assert!(!store.commit(&last));
         assert_eq!(blocking(&store), nodes(&[2]));
@@ -207,14 +231,31 @@ mod tests {
 
     #[test]
     fn an_operator_holds_the_level() {
-        let mut store = Store::founded();
-        (1..=3).for_each(|node| start(&mut store, node, 2, Some(2), 1));
-        store.admin(&duet_proto::Admin::SetLevel { hold: true }).unwrap();
+        let mut store = at(LAST);
+        (1..=3).for_each(|node| start(&mut store, node, 2, NEXT, LAST));
+        store.admin(&Admin::SetLevel { hold: true }).unwrap();
         assert_eq!(blocking(&store), []);
-        let refused = needs(&store.view(), Level(2), "timestamps").unwrap_err();
-        assert_eq!(refused, Error::NeedsUpgrade { what: "timestamps".into(), needs: Level(2), has: Level(1) });
-        store.admin(&duet_proto::Admin::SetLevel { hold: false }).unwrap();
+        store.admin(&Admin::SetLevel { hold: false }).unwrap();
         raise(&mut store);
+    }
+
+    #[test]
+    fn an_old_level_rises_in_one_step_without_the_other_nodes_unless_it_is_held() {
+        let secret = Secret::default();
+        assert_eq!(lift(&View::default(), &secret), None, "there is no catalog yet");
+        for level in (1..LAST.0).map(Level) {
+            let mut store = at(level);
+            store.admin(&Admin::SetLevel { hold: true }).unwrap();
+            assert_eq!(lift(&store.view(), &secret), None);
+            store.admin(&Admin::SetLevel { hold: false }).unwrap();
+            assert_eq!(blocking(&store), []);
+
+            let plan = lift(&store.view(), &secret).unwrap();
+            assert!(store.commit(&plan));
+            assert!(!store.commit(&plan), "another node has tried at the same time");
+            assert_eq!(store.view().cluster_level().level, LAST);
+            assert!(store.view().secret.is_some());
+        }
     }
 
     #[test]

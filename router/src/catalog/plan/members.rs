@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duet_engine_eventual::{Change, Frontier};
-use duet_proto::{Error, Level, Mode, NamespaceName, NamespaceSettings, NodeId, limits};
+use duet_proto::{Error, Mode, NamespaceName, NamespaceSettings, NodeId, limits};
 
 use super::{Goal, Plan, changing, copy, find, invalid, refuse_system, settings};
 use crate::catalog::{Electorate, Entry, Key, NamespaceRecord, NamespaceState, View};
@@ -158,7 +158,7 @@ pub(super) fn retarget(
     let mut record = copy(entry);
     record.version += 1;
     for node in to.nodes.iter().filter(|node| entry.record.left.contains(node)) {
-        readmit(view, name, &mut record, *node)?;
+        readmit(name, &mut record, *node)?;
     }
     if to.nodes.iter().any(|node| !record.members.contains(node)) {
         let Electorate { nodes, copies } = to;
@@ -166,21 +166,16 @@ pub(super) fn retarget(
     } else {
         put_in_force(&mut record, before, to);
     }
-    if view.cluster_level().level >= Level::PLACEMENT {
-        // A node whose copy is called off may keep that copy, while the members forget tombstones without it.
-        let dropped = &entry.record.involved() - &record.involved();
-        leave(&mut record, dropped);
-    }
+    // A node whose copy is called off may keep that copy, while the members forget tombstones without it.
+    let dropped = &entry.record.involved() - &record.involved();
+    leave(&mut record, dropped);
     Ok(plan.exclusive(view)?.replace(Key::Namespace(name.clone()), Some(entry), &record))
 }
 
 /// Gives a former member a new origin. With the old one, it would continue its own writes from the copy of another member.
 /// A third member that lacks some of the writes before that point would not notice the gap.
-fn readmit(view: &View, name: &NamespaceName, record: &mut NamespaceRecord, node: NodeId) -> Result<(), Error> {
+fn readmit(name: &NamespaceName, record: &mut NamespaceRecord, node: NodeId) -> Result<(), Error> {
     let refuse = |remedy: &str| Err(invalid(format!("node {node} was a member of {name} before; {remedy}")));
-    if view.cluster_level().level < Level::PLACEMENT {
-        return refuse("it can return once the cluster has feature level 4");
-    }
     if record.involved().contains(&node) {
         return refuse("it can return once the current change of members is complete");
     }

@@ -6,7 +6,7 @@
 //! ```
 
 use duet_proto::{
-    Boot, DiskId, Error, Level, NamespaceId, NamespaceName, NodeId, NodePhase, Resource, Site, check_address, limits,
+    Boot, DiskId, Error, NamespaceId, NamespaceName, NodeId, NodePhase, Resource, Site, check_address, limits,
 };
 use serde::{Deserialize, Serialize};
 
@@ -116,7 +116,7 @@ pub(crate) fn with_site(plan: Plan, view: &View, node: NodeId, site: &Site) -> P
 pub(crate) fn request_removal(view: &View, node: NodeId, away: &[NodeId]) -> Result<Plan, Error> {
     let removal = remove(view, node)?;
     let may_vote = view.started().any(|started| started == node);
-    if removal.goal == Goal::Again || !may_vote || view.cluster_level().level < Level::PLACEMENT {
+    if removal.goal == Goal::Again || !may_vote {
         return Ok(removal);
     }
     let plan = Plan::new(Goal::Removed(node));

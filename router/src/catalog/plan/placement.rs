@@ -1,12 +1,10 @@
 //! Plans that place namespaces: their members, and the moves of the placement driver.
 
 use duet_proto::{
-    Error, Level, Mode, NamespaceName, NamespaceSettings, NodeId, NodePhase, Resource, limits, snapshot::Replication,
+    Error, Mode, NamespaceName, NamespaceSettings, NodeId, NodePhase, Resource, limits, snapshot::Replication,
 };
 
-use super::{
-    Goal, Plan, changing, check, copy, find, invalid, level, members, owes, refuse_system, set_members, settings,
-};
+use super::{Goal, Plan, changing, check, copy, find, invalid, members, owes, refuse_system, set_members, settings};
 use crate::{
     catalog::{Electorate, Entry, Key, NamespaceRecord, View},
     placement::{Reason, Step, same_zone},
@@ -79,7 +77,6 @@ pub(super) fn fix_members(view: &View, name: &NamespaceName, members: &[NodeId])
 
 /// Plans a number of members. The placement driver chooses the nodes.
 pub(super) fn set_replicas(view: &View, name: &NamespaceName, replicas: u32) -> Result<Plan, Error> {
-    level::needs(view, Level::TAGGED, "numbers of replicas")?;
     refuse_system(name)?;
     let entry = find(view, name)?;
     members::may_change(name, &entry.record)?;
@@ -148,7 +145,7 @@ fn displace(view: &View, entry: &Entry<NamespaceRecord>, &Step { from, to, reaso
     displaced.retain(|node, _| *node != to && view.is_active(*node));
     match displaced.values_mut().find(|substitute| **substitute == from) {
         Some(substitute) => *substitute = to,
-        None if reason == Reason::Dead && view.cluster_level().level >= Level::TAGGED => {
+        None if reason == Reason::Dead => {
             displaced.insert(from, to);
         }
         None => {}

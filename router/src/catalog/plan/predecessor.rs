@@ -6,7 +6,7 @@
 //!
 //! The entry belongs to the name, so it also holds back a second restore, or a new namespace after a deletion.
 
-use duet_proto::{Level, Mode, NamespaceId, NamespaceName, NodeId};
+use duet_proto::{Mode, NamespaceId, NamespaceName, NodeId};
 
 use super::{Goal, Plan};
 use crate::catalog::{HeldLocks, Key, Predecessor, View};
@@ -28,9 +28,6 @@ pub(crate) fn awaited(view: &View, name: &NamespaceName) -> Option<Predecessor> 
 
 /// Adds the fence to the plan that replaces a namespace.
 pub(super) fn await_end(plan: Plan, view: &View, name: &NamespaceName) -> Plan {
-    if view.cluster_level().level < Level::TAGGED {
-        return plan;
-    }
     plan.amend(Key::Predecessor(name.clone()), view.predecessors.get(name), |_| of(view, name))
 }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use duet_gate::Policy;
 use duet_proto::{
-    BaseInfo, Epoch, Error, Hlc, Level, Mode, NamespaceId, NamespaceName, NamespaceSettings, NodeId, NodePhase,
-    Pattern, Placement, Resource, RightsChange, RightsTable, Safeguards, Stamp, limits,
+    BaseInfo, Epoch, Error, Hlc, Mode, NamespaceId, NamespaceName, NamespaceSettings, NodeId, NodePhase, Pattern,
+    Placement, Resource, RightsChange, RightsTable, Safeguards, Stamp, limits,
     readable::span,
     recovery::Recovered,
     revision,
@@ -14,7 +14,7 @@ use duet_proto::{
 };
 
 use super::{
-    Goal, Plan, check, checked_members, counters, invalid, level, placement, predecessor, refuse_system, safeguards,
+    Goal, Plan, check, checked_members, counters, invalid, placement, predecessor, refuse_system, safeguards,
     settings, user_namespaces,
 };
 use crate::catalog::{Base, Counters, Entry, Extension, Key, NamespaceRecord, Reservation, Restored, View};
@@ -28,19 +28,18 @@ const OVERLAP_MS: u64 = 2000;
 pub(crate) fn note_saved(view: &View, time_ms: u64) -> Plan {
     let plan = Plan::new(Goal::Done);
     let last = view.last_snapshot.as_ref();
-    let is_new = view.cluster_level().level >= Level::DISASTERS && last.is_none_or(|last| *last.record < time_ms);
+    let is_new = last.is_none_or(|last| *last.record < time_ms);
     if is_new { plan.replace(Key::LastSnapshot, last, &time_ms) } else { plan }
 }
 
 /// Plans to reserve ids, and returns the first one.
 pub(crate) fn begin(view: &View, namespaces: u32, began_ms: u64) -> Result<(Plan, NamespaceId), Error> {
-    level::needs(view, Level::DISASTERS, "restores of snapshots")?;
     check(Resource::Namespaces, namespaces as usize, limits::NAMESPACES)?;
     let next = counters(view)?;
     let count = namespaces.max(1);
     let first = first_id(&next.record, began_ms);
     let after = Counters { namespace: NamespaceId(first.0 + u64::from(count)), ..*next.record };
-    let reservation = Reservation { ids: count, began_ms, bars_leases: view.cluster_level().level >= Level::TAGGED };
+    let reservation = Reservation { ids: count, began_ms, bars_leases: true };
     let plan = Plan::new(Goal::Done).put(Key::Restore(first), &reservation).replace(Key::Next, Some(next), &after);
     Ok((plan, first))
 }
@@ -236,8 +235,7 @@ fn record(view: &View, new: &Publication, revision: u64, now_ms: u64) -> Result<
             timeline: timeline(view, new, revision),
             history: saved.settings.history,
             revision,
-            replaced_ms: (old.is_some_and(has_eventual_replicas) && view.cluster_level().level >= Level::TAGGED)
-                .then_some(now_ms),
+            replaced_ms: old.is_some_and(has_eventual_replicas).then_some(now_ms),
         }),
         recoveries: Vec::from_iter(old.and_then(|old| recovered(view, old, saved))),
         ..Extension::default()
@@ -298,7 +296,6 @@ fn chosen(present: &RightsTable, saved: &RightsTable, replace: bool) -> RightsTa
 
 /// Plans to restore the rights of the cluster, and the default quotas of the patterns that have none.
 pub(crate) fn settings(view: &View, header: &Header, replace_rights: bool) -> Result<Plan, Error> {
-    level::needs(view, Level::DISASTERS, "restores of snapshots")?;
     let table = chosen(&view.cluster().cloned().unwrap_or_default(), &header.rights, replace_rights);
     let plan = super::teams::change_rights(view, None, &RightsChange::Replace(table))?;
     let all = BTreeMap::from_iter(

@@ -1,8 +1,8 @@
 //! Plans that change the [`Safeguards`] of a namespace.
 
-use duet_proto::{Error, Level, Mode, NamespaceName, Safeguards, revision};
+use duet_proto::{Error, Mode, NamespaceName, Safeguards, revision};
 
-use super::{Goal, Plan, changing, find, invalid, level, refuse_system};
+use super::{Goal, Plan, changing, find, invalid, refuse_system};
 use crate::catalog::{Key, NamespaceState, View};
 
 /// The revision of an eventual namespace may be this far ahead of the cluster's time, in milliseconds. It stands still until
@@ -13,13 +13,11 @@ const STRONG_AHEAD_MS: u64 = 86_400_000;
 
 /// Plans the beginning or the end of a restore. The namespace need not exist yet.
 pub(super) fn set_restoring(view: &View, name: &NamespaceName, restoring: bool) -> Result<Plan, Error> {
-    level::needs(view, Level::SAFEGUARDS, "restores that hold requests back")?;
     change(view, name, |before| Safeguards { restoring, ..before })
 }
 
 /// Plans to raise the revision of a namespace above `above`, and above that of the present time.
 pub(super) fn raise_revision(view: &View, name: &NamespaceName, above: u64, now_ms: u64) -> Result<Plan, Error> {
-    level::needs(view, Level::SAFEGUARDS, "raised revisions")?;
     let ahead_ms = match find(view, name)?.record.mode {
         Mode::Strong => STRONG_AHEAD_MS,
         Mode::Eventual => EVENTUAL_AHEAD_MS,
@@ -60,9 +58,6 @@ pub(super) fn check_unprotected(view: &View, name: &NamespaceName) -> Result<(),
 
 /// Adds to a plan that the tokens of a rights table's users end.
 pub(super) fn end_tokens(plan: Plan, view: &View, name: &NamespaceName) -> Plan {
-    if view.cluster_level().level < Level::SAFEGUARDS {
-        return plan;
-    }
     let before = view.stored_safeguards(name);
     let after = Safeguards { token_generation: before.token_generation + 1, ..before };
     plan.replace(Key::Safeguards(name.clone()), view.safeguards.get(name), &after)

@@ -5,12 +5,12 @@
 
 use duet_gate::Policy;
 use duet_proto::{
-    Error, Level, NamespaceId, NamespaceName, NamespaceSettings, Pattern, Quota, Retention, SettingGroup,
-    SettingsPatch, limits,
+    Error, NamespaceId, NamespaceName, NamespaceSettings, Pattern, Quota, Retention, SettingGroup, SettingsPatch,
+    limits,
 };
 
-use super::{Goal, Plan, changing, find, invalid, level, refuse_system};
-use crate::catalog::{Key, NamespaceState, View, released_settings};
+use super::{Goal, Plan, changing, find, invalid, refuse_system};
+use crate::catalog::{Key, NamespaceState, View, old_settings};
 
 /// Plans a patch. If one of its values is refused, nothing changes.
 pub(super) fn change(view: &View, name: &NamespaceName, patch: &SettingsPatch) -> Result<Plan, Error> {
@@ -18,10 +18,6 @@ pub(super) fn change(view: &View, name: &NamespaceName, patch: &SettingsPatch) -
     refuse_system(name)?;
     let record = &find(view, name)?.record;
     let before = view.settings_of(record.id);
-    for group in before.changed_by(patch) {
-        let (level, feature) = group.needs();
-        level::needs(view, level, feature)?;
-    }
 
     if let Some(Some(Retention::Millis(0) | Retention::Revisions(0))) = patch.retention {
         return Err(invalid("a history has at least one millisecond or one revision".into()));
@@ -51,15 +47,11 @@ pub(super) fn compact(view: &View, name: &NamespaceName, revision: u64) -> Resul
 
 /// Adds to a plan that a namespace gets these settings. Call it after the plan's other changes of the namespace.
 pub(super) fn store(plan: Plan, view: &View, name: &NamespaceName, id: NamespaceId, new: &NamespaceSettings) -> Plan {
-    // This also stops a node that does not know level 5 yet from writing keys that no longer count.
     let plan = plan.if_same_settings(view, id);
-    if view.cluster_level().level < Level::TAGGED {
-        return released_settings::store(plan, view, name, id, new);
-    }
     if view.id(name) == Some(id) && new == view.settings_of(id) {
         return plan;
     }
-    released_settings::store(plan.put(Key::Settings(id), new), view, name, id, &NamespaceSettings::default())
+    old_settings::remove(plan.put(Key::Settings(id), new), view, name, id)
 }
 
 /// Adds the first settings to the plan that creates a namespace.
@@ -76,7 +68,6 @@ pub(super) fn store_first(plan: Plan, view: &View, name: &NamespaceName, id: Nam
 /// Plans a patch of the default quotas of a pattern.
 pub(super) fn change_default_quota(view: &View, pattern: &Pattern, patch: &SettingsPatch) -> Result<Plan, Error> {
     patch.unknown.check("setting")?;
-    level::needs(view, Level::DISK_QUOTAS, "default quotas")?;
     if !patch.groups().is_subset(&[SettingGroup::Quota, SettingGroup::DiskQuota].into()) {
         return Err(invalid("only quotas have defaults".into()));
     }
@@ -100,27 +91,17 @@ pub(super) fn change_default_quota(view: &View, pattern: &Pattern, patch: &Setti
 
 #[cfg(test)]
 mod tests {
-    use duet_proto::{Admin, Mode, Recorded, WhenFull};
+    use duet_proto::{Admin, History, Mode, Recorded, Safeguards, WhenFull};
 
     use super::*;
-    use crate::catalog::{
-        ClusterLevel,
-        plan::{plan, tests::Store},
-    };
-
-    const LEVELS: [Level; 2] = [Level::SAFEGUARDS, Level::TAGGED];
+    use crate::catalog::plan::{plan, tests::Store};
 
     fn name() -> NamespaceName {
         NamespaceName::new("a").unwrap()
     }
 
-    fn set_level(store: &mut Store, level: Level) {
-        store.commit(&Plan::new(Goal::Done).put(Key::Level, &ClusterLevel { level, ..ClusterLevel::default() }));
-    }
-
-    fn with_namespace(level: Level) -> Store {
+    fn with_namespace() -> Store {
         let mut store = Store::founded();
-        set_level(&mut store, level);
         let create =
             Admin::CreateNamespace { name: name(), mode: Mode::Strong, replicas: None, members: vec![], copies: 1 };
         store.admin(&create).unwrap();
@@ -155,70 +136,55 @@ mod tests {
     }
 
     #[test]
-    fn two_patches_at_once_both_hold_even_while_the_level_rises() {
-        let [old, new] = LEVELS;
+    fn two_patches_at_once_both_hold() {
         let all = patches();
         let pairs = all.iter().flat_map(|one| all.iter().map(move |other| [one, other]));
         for patches in pairs {
-            for (levels, order) in
-                [([old, old], [0, 1]), ([old, new], [0, 1]), ([old, new], [1, 0]), ([new, new], [0, 1])]
-            {
-                let mut store = with_namespace(levels[0]);
-                let expected = settings(&store).patched(patches[0]).patched(patches[1]);
-                let plans = [0, 1].map(|at| {
-                    set_level(&mut store, levels[at]);
-                    change(&store.view(), &name(), patches[at]).unwrap()
-                });
+            let mut store = with_namespace();
+            let expected = settings(&store).patched(patches[0]).patched(patches[1]);
+            let plans = patches.map(|patch| change(&store.view(), &name(), patch).unwrap());
 
-                for at in order {
-                    if !store.commit(&plans[at]) {
-                        apply(&mut store, patches[at]);
-                    }
+            for (plan, patch) in plans.iter().zip(patches) {
+                if !store.commit(plan) {
+                    apply(&mut store, patch);
                 }
-                assert_eq!(settings(&store), expected, "{levels:?}, {order:?}");
             }
+            assert_eq!(settings(&store), expected);
         }
     }
 
     #[test]
-    fn the_first_change_at_level_5_moves_all_settings_into_one_record() {
-        let mut store = with_namespace(Level::SAFEGUARDS);
-        for patch in patches() {
-            apply(&mut store, &patch);
-        }
-        assert!(store.view().settings.is_empty(), "a node of 0.3.0 must see each setting");
+    fn the_first_change_moves_old_settings_into_one_record() {
+        let mut store = with_namespace();
+        let id = store.record("a").id;
+        let history = History { keep: Retention::Revisions(1), compact_to: 0 };
+        let old = Plan::new(Goal::Done)
+            .delete(Key::Settings(id))
+            .put(Key::History(id), &history)
+            .put(Key::DiskQuota(id), &6u64)
+            .put(Key::Safeguards(name()), &Safeguards { pinned: true, ..Safeguards::default() });
+        assert!(store.commit(&old));
         let before = settings(&store);
+        assert_eq!((before.history(), before.max_disk, before.pinned), (Some(history), Some(6), true));
 
-        set_level(&mut store, Level::TAGGED);
         store.admin(&Admin::Compact { name: name(), revision: 7 }).unwrap();
         assert_eq!(settings(&store), NamespaceSettings { compact_to: 7, ..before });
 
-        let View { released, safeguards, .. } = store.view();
-        assert_eq!(
-            released.histories.len() + released.policies.len() + released.disk_quotas.len() + safeguards.len(),
-            0
-        );
-    }
-
-    #[test]
-    fn one_refused_value_refuses_the_patch() {
-        let store = with_namespace(Level::TEAMS);
-        let patch = SettingsPatch { max_keys: Some(Some(1)), pinned: Some(true), ..SettingsPatch::default() };
-        assert!(matches!(change(&store.view(), &name(), &patch), Err(Error::NeedsUpgrade { .. })));
+        let View { old_settings, safeguards, .. } = store.view();
+        assert_eq!(old_settings.histories.len() + old_settings.disk_quotas.len() + safeguards.len(), 0);
     }
 
     #[test]
     fn a_pin_and_a_switch_exclude_each_other() {
         let pin = SettingsPatch { pinned: Some(true), ..SettingsPatch::default() };
         let switch = Admin::SwitchMode { name: name(), to: Mode::Eventual, without: Vec::new() };
-        for store in LEVELS.map(with_namespace) {
-            let pin = change(&store.view(), &name(), &pin).unwrap();
-            let switch = plan(&store.view(), &switch, 0, &[]).unwrap();
-            for [first, second] in [[&pin, &switch], [&switch, &pin]] {
-                let mut store = store.clone();
-                assert!(store.commit(first));
-                assert!(!store.commit(second));
-            }
+        let store = with_namespace();
+        let pin = change(&store.view(), &name(), &pin).unwrap();
+        let switch = plan(&store.view(), &switch, 0, &[]).unwrap();
+        for [first, second] in [[&pin, &switch], [&switch, &pin]] {
+            let mut store = store.clone();
+            assert!(store.commit(first));
+            assert!(!store.commit(second));
         }
     }
 }

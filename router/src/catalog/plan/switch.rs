@@ -86,10 +86,6 @@ pub(crate) struct ReportTime {
     pub(crate) wall_ms: u64,
     /// The round trip to the most distant member, or zero if none is distant.
     pub(crate) round_trip: Duration,
-    /// Whether all nodes know short attempts.
-    pub(crate) short_attempts: bool,
-    /// Whether all nodes can read [`Extension::drained`](crate::catalog::Extension::drained).
-    pub(crate) notes_drained: bool,
     /// The bug that the simulation has planted.
     pub(crate) planted: Option<Planted>,
 }
@@ -289,7 +285,7 @@ fn gather(
         near.retain(|node| *node == me && matches!(report, ReplicaReport::Eventual { near: true, .. }));
         return with_step(entry, &switch, StepRecord::Gathering { near });
     }
-    let step = if at.short_attempts && !at.round_trip.is_zero() && switch.attempts == 0 {
+    let step = if !at.round_trip.is_zero() && switch.attempts == 0 {
         StepRecord::Converging { base: near, target: Frontier::default(), held: Vec::new() }
     } else {
         StepRecord::Sealing { expected: near, sealed: Vec::new() }
@@ -462,7 +458,7 @@ fn activated(
         record.owed.extend(apart.iter().map(|node| (*node, record.epoch)));
         planted_bug!(at, OwedForgotten, record.owed.clone_from(&entry.record.owed));
         // Each acknowledged write is on `copies` members, so fewer members cannot keep one from the base.
-        if at.notes_drained && apart.len() < record.copies as usize {
+        if apart.len() < record.copies as usize {
             record.extension.drained.insert(record.epoch);
         }
         record.extension.drained.retain(|drained| record.owed.iter().any(|(_, epoch)| epoch == drained));

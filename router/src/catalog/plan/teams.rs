@@ -1,18 +1,15 @@
 //! Plans that change rights.
 
 use duet_gate::Policy;
-use duet_proto::{Error, Level, NamespaceId, NamespaceName, PasswordHash, RightsChange, RightsFault, RightsTable};
+use duet_proto::{Error, NamespaceId, NamespaceName, RightsChange, RightsFault, RightsTable};
 
-use super::{Goal, Plan, enrolment, find, level, refuse_system, safeguards};
+use super::{Goal, Plan, enrolment, find, refuse_system, safeguards};
 use crate::catalog::{Key, View};
 
-/// Adds a closed rights table to the registration of a node, if that registration creates the catalog. So a new cluster is
-/// never open. The table has the revision 0, so a restore may still bring its users.
-pub(crate) fn close_new_cluster(registration: Plan, view: &View) -> Plan {
-    if view.namespace(&NamespaceName::system()).is_some() {
-        return registration;
-    }
-    registration.put(Key::Rights(NamespaceId::SYSTEM), &RightsTable { closed: true, ..RightsTable::default() })
+/// Adds a closed rights table to the plan that creates the catalog. So a new cluster is never open. The table has the
+/// revision 0, so a restore may still bring its users.
+pub(crate) fn close_new_cluster(founding: Plan) -> Plan {
+    founding.put(Key::Rights(NamespaceId::SYSTEM), &RightsTable { closed: true, ..RightsTable::default() })
 }
 
 /// Plans a change of the rights table of a namespace, or of the cluster.
@@ -31,9 +28,6 @@ fn change_table(
     let nothing = RightsTable::default();
     let before = view.rights_table(id).unwrap_or(&nothing);
     let after = duet_gate::changed(before, name, change)?;
-    if after.users.values().filter_map(|user| user.password.as_ref()).any(PasswordHash::is_of_key) {
-        level::needs(view, Level::TIED_USERS, "users that are tied to a key")?;
-    }
     let plan = if after == *before { plan } else { plan.replace(Key::Rights(id), view.realms.get(&id), &after) };
     Ok(match before.closed && !after.closed {
         true => safeguards::end_tokens(plan, view, name.unwrap_or(&NamespaceName::system())),
@@ -61,13 +55,11 @@ pub(super) fn withdraw(view: &View, user: &str, now_ms: u64) -> Result<Option<Pl
 
 /// Plans to delete a user of the cluster.
 pub(super) fn delete_user(view: &View, user: &str, now_ms: u64) -> Result<Plan, Error> {
-    level::needs(view, Level::TEAMS, "permissions and quotas")?;
     withdraw(view, user, now_ms)?.ok_or_else(|| RightsFault::UserNotFound(user.into()).into())
 }
 
 /// Returns the id of a namespace, and a plan that fails if the namespace is deleted meanwhile.
 fn begin(view: &View, name: Option<&NamespaceName>, goal: Goal) -> Result<(NamespaceId, Plan), Error> {
-    level::needs(view, Level::TEAMS, "permissions and quotas")?;
     let Some(name) = name else { return Ok((NamespaceId::SYSTEM, Plan::new(goal))) };
     refuse_system(name)?;
     let entry = find(view, name)?;

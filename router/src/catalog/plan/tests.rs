@@ -7,7 +7,6 @@ use duet_proto::{Boot, DiskId, Epoch, Hlc, InvalidName, Retention, SettingsPatch
 use proptest::prelude::*;
 
 use super::{placement::choose_members, *};
-use crate::catalog::ClusterLevel;
 
 /// The data of the system group.
 #[derive(Clone, Default)]
@@ -416,8 +415,6 @@ fn a_deleted_namespace_goes_with_the_majority() {
 #[test]
 fn a_name_does_not_use_revisions_again() {
     let mut store = Store::founded();
-    let level = ClusterLevel { level: Level::CLOCKS, raising: None, held: false };
-    store.rows.insert(Key::Level.encode(), (Stamp::default(), encode(&level)));
     let patch = SettingsPatch { retention: Some(Some(Retention::Revisions(9))), ..SettingsPatch::default() };
     let set_history = |text| Admin::ChangeSettings { name: name(text).unwrap(), patch: patch.clone().into() };
     for text in ["a", "b"] {

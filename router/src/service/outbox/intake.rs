@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use duet_engine_strong::Recall;
 use duet_proto::{
     Action, Answer, Check, Class, Comparison, Condition, DataRequest, EpochId, Error, Expect, Hlc, KeyRange, Kind,
-    Level, Lifetime, Meta, Outcome, Resource, Test, TypedAction, Who, WriteId,
+    Lifetime, Meta, Outcome, Resource, Rules, Test, TypedAction, Who, WriteId,
     deferred::{Defer, Intent, Ticket, cannot_defer},
     limits, planted_bug,
     readable::{count, size},
@@ -225,7 +225,7 @@ impl Intake<'_> {
         let now = Hlc::from_millis(self.router.clock.now_ms());
         for change in &self.intent.changes {
             let [Target::Key(key)] = &Target::of_change(change)[..] else { continue };
-            match (duet_typed::check_plain(&rows, key, now, Level::NEWEST), change) {
+            match (duet_typed::check_plain(&rows, key, now, Rules::NEWEST), change) {
                 (Ok(()), _) => {}
                 (Err(duet_typed::Fault::Refused(_)), Action::Delete { .. }) => {
                     return Err(cannot_defer("deletes of a counter, a set or a map"));

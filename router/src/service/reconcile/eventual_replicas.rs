@@ -1,7 +1,7 @@
 //! The replicas of eventual namespaces on this node.
 
 use duet_engine_eventual::{EventualReplicaError, EventualReplicaSpec, Standing, Start};
-use duet_proto::{BaseInfo, EpochId, Level, NamespaceName, NodeId, planted_bug, revision};
+use duet_proto::{BaseInfo, EpochId, NamespaceName, NodeId, planted_bug, revision};
 use tokio::time::Instant;
 
 use super::{AT_ONCE, EngineError, Pace, Track, execute, late};
@@ -13,9 +13,6 @@ use crate::{
     failpoint::failpoint,
     service::{RouterState, direct_reports::DirectReport, fallbacks, switch_status},
 };
-
-/// The revision of everything that a namespace has before its first strong epoch.
-const FIRST_REVISION: u64 = 1;
 
 /// Takes the next step for the replica of an eventual namespace. Changes of the members and of the
 /// mode have no coordinator: each node moves its own replica to the state in the entry and reports
@@ -65,17 +62,13 @@ pub(super) async fn reconcile(
     let Some(standing) = router.eventual.standing(id).await else { return Ok(Pace::Soon) };
     let standing = update_fence(router, record, id, standing).await?;
     match &record.state {
-        NamespaceState::Stable
-            if standing.fence.is_none() && router.view().cluster_level().level >= Level::CONFLICTS =>
-        {
-            late::reconcile(router, name, entry, None).await
-        }
-        NamespaceState::Stable => Ok(Pace::settled(standing.fence.is_none())),
+        NamespaceState::Stable if standing.fence.is_none() => late::reconcile(router, name, entry, None).await,
+        NamespaceState::Stable => Ok(Pace::Soon),
         NamespaceState::Switching(switch) => {
             let converging = matches!(switch.step, StepRecord::Converging { .. })
                 && standing.converged != Some(record.fence_generation);
             let mut report = replica_report(router, record, switch, standing)?;
-            if let Some(base) = short_attempt(router, record) {
+            if let Some(base) = short_attempt(record) {
                 report = exchange_reports(router, record, base, report);
             }
             report_switch(router, name, entry, &report, track).await;
@@ -127,7 +120,7 @@ async fn update_fence(
         && base.contains(&router.config.me)
         && standing.converged != Some(record.fence_generation)
 // A member without its fence could still take writes after the session.
-&& short_attempt(router, record).is_none_or(|base| router.replicas.direct_reports.are_fenced(record, base))
+&& short_attempt(record).is_none_or(|base| router.replicas.direct_reports.are_fenced(record, base))
     {
         failpoint("switch.converging");
         router.eventual.converge(id, record.fence_generation, record.origins(base)).await?;
@@ -140,13 +133,13 @@ async fn update_fence(
 }
 
 /// Returns the base set if the members report to each other in this attempt. Only the step `Sealing` finds a target.
-fn short_attempt<'a>(router: &RouterState, record: &'a NamespaceRecord) -> Option<&'a [NodeId]> {
+fn short_attempt(record: &NamespaceRecord) -> Option<&[NodeId]> {
     let NamespaceState::Switching(Switch { step: StepRecord::Converging { base, target, .. }, attempts: 1, .. }) =
         &record.state
     else {
         return None;
     };
-    (target.iter().next().is_none() && router.view().cluster_level().level >= Level::DISTANT_SITES).then_some(base)
+    target.iter().next().is_none().then_some(base)
 }
 
 /// Sends the state of this replica to the base set. Returns the report for the catalog.
@@ -216,30 +209,20 @@ pub(super) async fn report_switch(
 ) {
     let id = entry.record.id;
     let view = router.view();
-    let level = view.cluster_level().level;
     let at = ReportTime {
         waited: track.in_attempt(),
         wall_ms: router.clock.now_ms(),
         round_trip: router.config.round_trips.longest(&entry.record.members),
-        short_attempts: level >= Level::DISTANT_SITES,
-        notes_drained: level >= Level::TAGGED,
         planted: router.config.planted,
     };
     let revision = match report {
         ReplicaReport::Strong(_) => router.strong.timeline(id).ok().flatten().map(|timeline| timeline.revision),
         // The revisions of an eventual epoch are times, and the strong epoch must begin above them.
         ReplicaReport::Eventual { .. } | ReplicaReport::BaseSet(_) | ReplicaReport::Nothing => {
-            (level >= Level::SAFEGUARDS).then(|| revision::above(view.last_revision(name), at.wall_ms))
+            Some(revision::above(view.last_revision(name), at.wall_ms))
         }
     };
-    let Some(mut plan) = plan::advance_switch(name, entry, router.config.me, report, revision, at) else { return };
-    if !matches!(report, ReplicaReport::Strong(_))
-        && (Level::REVISIONS..Level::SAFEGUARDS).contains(&level)
-        && !view.revisions.contains_key(&id)
-    {
-        // The strong epoch must count from its first write, or watchers would miss some.
-        plan = plan.note_revision(id, FIRST_REVISION);
-    }
+    let Some(plan) = plan::advance_switch(name, entry, router.config.me, report, revision, at) else { return };
     match &entry.record.state {
         NamespaceState::Switching(Switch { step: StepRecord::Gathering { .. }, .. }) => failpoint("switch.gathering"),
         NamespaceState::Switching(Switch { step: StepRecord::Sealing { .. }, .. }) => failpoint("switch.sealed"),

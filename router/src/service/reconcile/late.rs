@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use duet_engine_eventual::LateWrites;
 use duet_engine_strong::{GroupInfo, machine::Command};
-use duet_proto::{Epoch, EpochId, Error, Level, Mode, NamespaceName, Stamp, Token, portion::Portion};
+use duet_proto::{Epoch, EpochId, Error, Mode, NamespaceName, Stamp, Token, portion::Portion};
 use tokio::time::Instant;
 
 use super::{EngineError, Pace, epoch_transition, execute};
@@ -152,14 +152,7 @@ async fn merge(
             .await;
     }
     let now_ms = router.clock.now_ms();
-    let is_judged = router.view().cluster_level().level >= Level::CONFLICTS;
-    let late = move |request| {
-        if is_judged {
-            Command::JudgedLate { request, records, seen, now_ms }
-        } else {
-            Command::Late { request, records }
-        }
-    };
+    let late = move |request| Command::JudgedLate { request, records, seen, now_ms };
     let merged = router.strong.propose(record.id, record.epoch, late, deadline).await;
     router.requests.conflicts.expect(record.id);
     merged.map(drop)

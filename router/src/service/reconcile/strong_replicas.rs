@@ -6,7 +6,7 @@ use duet_engine_strong::{
     GroupError, GroupInfo, GroupSpec, MembersChange,
     machine::{Base as GroupBase, Command, State},
 };
-use duet_proto::{BaseInfo, Epoch, EpochId, Level, NamespaceName, Stamp, Summary, planted_bug};
+use duet_proto::{BaseInfo, Epoch, EpochId, NamespaceName, Stamp, Summary, planted_bug};
 use duet_store::Batch;
 use tokio::time::Instant;
 
@@ -89,13 +89,12 @@ async fn configure(
     group: &GroupInfo,
 ) -> Result<Pace, EngineError> {
     let view = router.view();
-    let allowed = view.cluster_level().level >= Level::REVISIONS;
     let history = view.settings_of(record.id).history();
-    // A change of the level or of the setting marks the namespace again.
+    // A change of the setting marks the namespace again.
     let timeline = router.strong.timeline(record.id)?;
     let revision = view.safeguards_of(name).first_revision;
     let configured = timeline.filter(|timeline| timeline.history == history);
-    if !allowed || configured.is_some_and(|timeline| timeline.revision >= revision) {
+    if configured.is_some_and(|timeline| timeline.revision >= revision) {
         return Ok(Pace::Settled);
     }
     if group.leader != Some(router.config.me) {

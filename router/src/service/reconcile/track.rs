@@ -27,7 +27,7 @@ enum Writes {
 
 /// Not durable: after a restart, all waits begin again.
 #[derive(Debug, Default)]
-pub(in crate::service) struct Track {
+pub(super) struct Track {
     /// The current epoch, and when this node saw it first.
     epoch: Option<(Epoch, Instant)>,
     /// The same for the current attempt to switch.
@@ -75,12 +75,12 @@ impl Track {
     }
 
     /// Returns how often this node has campaigned since the entry changed.
-    pub(in crate::service) fn campaigns(&self) -> u32 {
+    pub(super) fn campaigns(&self) -> u32 {
         self.campaigns
     }
 
     /// Returns whether this node may campaign now, and counts that as a campaign.
-    pub(in crate::service) fn may_campaign(&mut self) -> bool {
+    pub(super) fn may_campaign(&mut self) -> bool {
         let pause = CAMPAIGN_PAUSE.min(FIRST_CAMPAIGN_PAUSE * (1 << self.campaigns.saturating_sub(1).min(7)));
         if self.last_campaign.is_some_and(|at| at.elapsed() < pause) {
             return false;

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use duet_proto::{
-    ActionResult, Element, Epoch, Error, Hlc, ItemScan, KeyRange, Kind, Level, Mode, NodeId, Record, ScanLimit,
-    Stamp, TypedAction, limits, row,
+    ActionResult, Element, Epoch, Error, Hlc, ItemScan, KeyRange, Kind, Level, Mode, NodeId, Record, Rules,
+    ScanLimit, Stamp, TypedAction, limits, row,
 };
 use duet_typed::{Context, Editor, Fault, Planted, RowIter, Rows};
 
@@ -45,7 +45,7 @@ impl Replica {
         let stamp = Stamp { epoch: Epoch(1), hlc: Hlc::ZERO, node: NodeId(node) };
         Replica {
             rows: BTreeMap::new(),
-            cx: Context { stamp, mode: Mode::Eventual, owed: false, level: Level::NEWEST, planted: None },
+            cx: Context { stamp, mode: Mode::Eventual, owed: false, rules: Rules::NEWEST, planted: None },
         }
     }
 
@@ -235,14 +235,14 @@ fn a_key_has_one_type_unless_two_members_have_chosen_differently() {
     let member = Element::member("visits", "ada");
     a.at(1, add(1));
     assert_eq!(a.try_at(2, put(&member, "")), Err(Error::wrong_type(&"visits".into(), Some(Kind::Counter)).into()));
-    assert!(duet_typed::check_plain(&a, &"visits".into(), Hlc::ZERO, Level::NEWEST).is_err());
+    assert!(duet_typed::check_plain(&a, &"visits".into(), Hlc::ZERO, Rules::NEWEST).is_err());
     b.at(1, put(&member, ""));
     a.merge(&b);
     a.at(3, add(1));
     a.at(4, put(&Element::member("visits", "grace"), ""));
     assert_eq!((a.value(&visits()).as_deref(), a.value(&member).as_deref()), (Some("2"), Some("")));
     a.at(5, TypedAction::Clear { key: "visits".into() });
-    assert_eq!(duet_typed::check_plain(&a, &"visits".into(), Hlc::ZERO, Level::NEWEST), Ok(()));
+    assert_eq!(duet_typed::check_plain(&a, &"visits".into(), Hlc::ZERO, Rules::NEWEST), Ok(()));
 }
 
 #[test]
@@ -291,18 +291,18 @@ fn expire(key: &'static str, after_ms: Option<u64>) -> TypedAction {
 #[test]
 fn a_lifetime_ends_with_the_last_element() {
     let [apples, pears, plums] = ["apples", "pears", "plums"].map(|name| Element::field("cart", name));
-    // Entries of earlier levels keep their result, because replicas of earlier releases apply them, too.
+    // Entries of earlier levels keep their result, because other replicas have applied them before an upgrade.
     let levels = [
         (Mode::Eventual, Level::NEWEST, Some("2")),
         (Mode::Strong, Level::NEWEST, Some("2")),
-        (Mode::Strong, Level::TYPES, None),
+        (Mode::Strong, Level(3), None),
     ];
     for ((mode, level, expected), removed) in
         levels.into_iter().flat_map(|case| [(case, [&apples, &plums]), (case, [&plums, &apples])])
     {
         let mut a = Replica::new(1);
         a.switch(mode, false);
-        a.cx.level = level;
+        a.cx.rules = Rules::of(level);
         a.at(1, put(&apples, "1"));
         a.at(1, put(&plums, "1"));
         a.at(1, expire("cart", Some(8)));
@@ -368,7 +368,7 @@ fn many_ended_members_do_not_hide_the_type() {
     a.reach(5);
     a.at(6, put(&Element::member("visits", "zoe"), ""));
     let wrong = Fault::from(Error::wrong_type(&"visits".into(), Some(Kind::Set)));
-    assert_eq!(duet_typed::check_plain(&a, &"visits".into(), Hlc::from_millis(7), Level::NEWEST), Err(wrong.clone()));
+    assert_eq!(duet_typed::check_plain(&a, &"visits".into(), Hlc::from_millis(7), Rules::NEWEST), Err(wrong.clone()));
     assert_eq!(a.try_at(7, add(1)), Err(wrong));
 }
 

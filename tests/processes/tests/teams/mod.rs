@@ -59,7 +59,7 @@ impl Site {
     fn with_namespaces() -> Result<Site> {
         let site = Site::start()?;
         for name in NAMESPACES {
-            site.succeed("ops", &format!("ns create {name} --history 10m --members 1,2"))?;
+            site.succeed("ops", &format!("ns create {name} --history 10m --nodes 1,2"))?;
         }
         Ok(site)
     }

@@ -100,7 +100,7 @@ fn a_full_namespace_changes_the_lifetimes_that_it_has() -> Result<()> {
         let all = |commands: &[&str]| {
             commands.iter().try_for_each(|command| site.succeed("ops", &command.replace("NS", mode)).map(drop))
         };
-        all(&["ns create NS --mode NS --members 1", "add NS requests 1 --window 1h", "add NS visits 1"])?;
+        all(&["ns create NS --mode NS --nodes 1", "add NS requests 1 --window 1h", "add NS visits 1"])?;
         all(&["set add NS tags red", "expire NS tags 1h", "ns quota NS --keys 3"])?;
         site.settle()?;
         all(&["add NS requests 1 --window 1h", "expire NS requests 2h", "expire NS tags 30m"])?;
@@ -162,10 +162,7 @@ fn new_namespaces_get_default_quotas_and_a_restore_brings_all_quotas_back() -> R
 #[ignore = "make test-all: needs other programs"]
 fn transactions_that_free_the_same_key_do_not_pass_the_quota() -> Result<()> {
     let mut site = Site::start()?;
-    site.all(
-        "ops",
-        &["ns create team-a.shop --members 1", "ns quota team-a.shop --keys 1", "put team-a.shop old 1"],
-    )?;
+    site.all("ops", &["ns create team-a.shop --nodes 1", "ns quota team-a.shop --keys 1", "put team-a.shop old 1"])?;
     site.settle()?;
     Runtime::new()?.block_on(async {
         let namespace = site.client("app-a").await?.namespace("team-a.shop")?;

@@ -90,7 +90,7 @@ fn a_backup_needs_no_role_and_its_revision_counts_up_to_a_day_ahead() -> Result<
 #[test]
 fn a_key_with_two_types_is_restored() -> Result<()> {
     let mut site = Site::start()?;
-    site.all("ops", &["ns create carts --mode eventual --members 1,2", "ns verify carts"])?;
+    site.all("ops", &["ns create carts --mode eventual --nodes 1,2", "ns verify carts"])?;
     for (away, write) in [(1, "put carts visits 1"), (2, "add carts visits 7")] {
         site.cluster.stop(away)?;
         if away == 2 {
@@ -246,7 +246,7 @@ fn a_restore_removes_a_lifetime_that_was_set_after_the_backup() -> Result<()> {
     let site = Site::start()?;
     for mode in ["strong", "eventual"] {
         let backup = site.cluster.path(mode).display().to_string();
-        site.succeed("ops", &format!("ns create {mode} --mode {mode} --members 1"))?;
+        site.succeed("ops", &format!("ns create {mode} --mode {mode} --nodes 1"))?;
         site.all("ops", &[&format!("set add {mode} tags red green"), &format!("backup {backup}")])?;
         let saved = site.succeed("ops", &format!("export {mode} -"))?;
         site.all("ops", &[&format!("expire {mode} tags 1h"), &format!("restore {backup} {mode} --yes")])?;

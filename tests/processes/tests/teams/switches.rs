@@ -14,7 +14,7 @@ fn revisions_of_a_name_never_fall() -> Result<()> {
         ["ns switch team-a.shop --to eventual --yes", "ns switch team-a.shop --to strong"].map(|it| vec![it]);
     let again = |create| vec!["ns delete team-a.shop --yes", create];
     let created =
-        [again("ns create team-a.shop --mode eventual --members 1,2"), again("ns create team-a.shop --history 10m")];
+        [again("ns create team-a.shop --mode eventual --nodes 1,2"), again("ns create team-a.shop --history 10m")];
     for commands in [&eventual, &strong, &eventual, &strong, &created[0], &created[1]] {
         site.all("ops", commands)?;
         site.settle()?;
@@ -105,7 +105,7 @@ fn a_switch_names_its_costs_and_needs_a_quorum_and_no_pin() -> Result<()> {
 #[test]
 fn a_session_deletes_what_it_has_added_through_another_member() -> Result<()> {
     let mut site = Site::start()?;
-    site.succeed("ops", "ns create shop --mode eventual --members 1,2")?;
+    site.succeed("ops", "ns create shop --mode eventual --nodes 1,2")?;
     let [first, second] = [1, 2].map(|node| site.cluster.address(node));
     let session = site.cluster.path("session").display().to_string();
     let [first, second] = [first?, second?].map(|address| format!("--endpoints {address} --session {session}"));

@@ -25,7 +25,6 @@ async fn start(
     world.net.set_default(World::ORDERED_LINK);
     world.set_links(&link);
     let (client, namespace) = world.create("first", new).await?;
-    super::newest_level(&client).await?;
     until(async || namespace.put("key", "value").await.map_err(text)).await?;
     Ok((world, client, namespace))
 }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use duet_client::{ClientError, KeyRange, NewNamespace};
-use duet_proto::{Build, Error, Level, Mode, NodeId, Query, Role};
+use duet_proto::{Error, Mode, NodeId, Query, Role};
 use duet_routing::Routed;
 use tokio::time::{sleep, timeout};
 
-use super::{Bug, Finding, Plan, RECOVERY, World, duet, newest_level, placement::check, simulate, text, until};
+use super::{Bug, Finding, Plan, RECOVERY, World, duet, placement::check, simulate, text, until};
 
 /// Loses all nodes, founds a cluster on machine 1, and wakes the two others. With odd seeds, the earlier cluster has
 /// declared node 1 lost.
@@ -16,8 +16,8 @@ use super::{Bug, Finding, Plan, RECOVERY, World, duet, newest_level, placement::
 /// If one cluster changes the other, or a watcher of the earlier one continues in the new one.
 pub fn run_earlier_cluster(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
-        let mut world = start_earlier(seed, planted).await?;
-        let mode = [Mode::Strong, Mode::Eventual][seed as usize / 4 % 2];
+        let mut world = World::start(&Plan::scripted(seed), planted).await?;
+        let mode = [Mode::Strong, Mode::Eventual][seed as usize / 2 % 2];
         let (old, orders) = world.create("orders", NewNamespace { mode, ..NewNamespace::strong() }).await?;
         let folder = tempfile::tempdir().map_err(text)?;
         let file = folder.path().join("file");
@@ -36,7 +36,6 @@ pub fn run_earlier_cluster(seed: u64, planted: Option<Bug>) -> Result<(), Findin
 
         world.found_again(1).await?;
         let new = world.client(2, Role::Admin).await?;
-        newest_level(&new).await?;
         duet(&new, &["snapshot", "restore"], &file, None).await?;
         let orders = new.namespace("orders").map_err(text)?;
         orders.put("new", "v").await.map_err(text)?;
@@ -75,18 +74,4 @@ pub fn run_earlier_cluster(seed: u64, planted: Option<Bug>) -> Result<(), Findin
         world.stop();
         check(reads_again, &format!("a watcher continues in another history: {event:?}"))
     })
-}
-
-/// Starts a cluster of this build, or for two seeds of four, one of feature level 4.
-async fn start_earlier(seed: u64, planted: Option<Bug>) -> Result<World, String> {
-    let newest = if seed % 4 < 2 { Level::NEWEST } else { Level::DISASTERS };
-    let mut world = World::start(&Plan::scripted(seed), planted).await?;
-    for node in 1..=3 {
-        world.crash(node);
-        world.install(node, Build { newest, ..Build::new("earlier") });
-        world.boot(node).await?;
-    }
-    let client = world.client(3, Role::Admin).await?;
-    until(async || check(client.upgrade().await.map_err(text)?.level == newest, "the level does not rise")).await?;
-    Ok(world)
 }

@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng, seq::IteratorRandom};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep};
 
-use super::{Bug, Finding, Plan, RECOVERY, World, newest_level, simulate, text, until, world::HttpServices};
+use super::{Bug, Finding, Plan, RECOVERY, World, simulate, text, until, world::HttpServices};
 
 const NAMESPACE: &str = "shop";
 
@@ -23,10 +23,9 @@ const NAMESPACE: &str = "shop";
 /// The first violation.
 pub fn run_http(seed: u64, planted: Option<Bug>) -> Result<[(&'static str, usize); 3], Finding> {
     simulate(seed, async {
-        let plan = Plan { first_release: false, ..Plan::draw(seed) };
+        let plan = Plan::draw(seed);
         let mut world = World::start(&plan, planted).await?;
         let (client, namespace) = world.create(NAMESPACE, NewNamespace::strong()).await?;
-        newest_level(&client).await?;
         // Every node must know the secret of the cluster.
         sleep(Duration::from_secs(1)).await;
         let (admin, end) = (client.admin(), Instant::now() + plan.work);

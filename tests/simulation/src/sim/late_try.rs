@@ -11,7 +11,7 @@ use duet_routing::Routed;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Bug, Finding, Plan, RECOVERY, World, newest_level, simulate, text, until,
+    Bug, Finding, Plan, RECOVERY, World, simulate, text, until,
     world::{address, client_address},
 };
 
@@ -146,7 +146,6 @@ pub fn run_late_write(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         let (client, carts) = world.create("carts", NewNamespace::eventual()).await?;
         let (admin, away) = (client.admin(), world.client(2, Role::Client).await?);
         let (carts, away) = (carts.on(NodeId(1)), away.namespace("carts").map_err(text)?.on(NodeId(3)));
-        newest_level(&client).await?;
         for key in ["renewed", "ended and deleted"] {
             until(async || away.put_for(key, "1", Duration::from_secs(30)).await.map_err(text)).await?;
         }

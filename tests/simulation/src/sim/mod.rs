@@ -37,6 +37,7 @@ mod lost_write;
 mod mixed_locks;
 mod modes;
 mod nemesis;
+mod old_levels;
 mod operators;
 mod pauses;
 mod placement;
@@ -94,6 +95,7 @@ pub use long_outage::run_long_outage;
 pub use lost_write::run_lost_write;
 pub use mixed_locks::run_mixed_locks;
 pub use modes::{run_choices, run_late_merge, run_missed_switches};
+pub use old_levels::run_old_level;
 pub use operators::{run_recovery_under_faults, run_repair_under_faults, run_restore_under_faults};
 pub use placement::{run_dead_node, run_large_cluster, run_removals, run_return, run_two_sites};
 pub use plan::{Fault, Plan};
@@ -108,8 +110,7 @@ pub use returning::run_returning_member;
 pub use rewinds::{run_past_times, run_rewind};
 pub use routes::run_routes;
 pub use saves::{
-    run_backup_after_switch, run_cut_off_old_backup, run_cut_off_save, run_restore_beside_cut_off,
-    run_saves_before_late_writes,
+    run_backup_after_switch, run_cut_off_save, run_restore_beside_cut_off, run_saves_before_late_writes,
 };
 pub use second_copies::run_second_copies;
 pub use sessions::{SessionCase, run_sessions};
@@ -154,15 +155,6 @@ async fn duet(
         Some(stop) => tokio::time::timeout(stop, command).await.map_err(text)?,
         None => command.await,
     }
-}
-
-/// Waits until the cluster has all features of this build.
-async fn newest_level(client: &duet_client::Client) -> Result<(), String> {
-    until(async || {
-        let level = client.upgrade().await.map_err(text)?.level;
-        (level == duet_proto::Level::NEWEST).then_some(()).ok_or(format!("the feature level stays at {level}"))
-    })
-    .await
 }
 
 /// A run that has violated a rule.

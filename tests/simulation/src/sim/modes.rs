@@ -9,7 +9,7 @@ use duet_proto::{NodeId, Role, TypedAction};
 use duet_transport::sim::Link;
 use tokio::time::{Instant, sleep};
 
-use super::{Bug, Finding, Plan, World, newest_level, simulate, text, until};
+use super::{Bug, Finding, Plan, World, simulate, text, until};
 
 pub(super) const NAME: &str = "shop";
 
@@ -24,7 +24,6 @@ impl Shop {
     pub(super) async fn open(plan: &Plan, planted: Option<Bug>, new: NewNamespace) -> Result<Shop, String> {
         let mut world = World::start(plan, planted).await?;
         let (client, _) = world.create(NAME, new).await?;
-        newest_level(&client).await?;
         // A client that has seen a switch would not let a member in the old epoch answer.
         let mut open = async |node| {
             let member = world.client(10 + node, Role::Client).await?.namespace(NAME).map_err(text)?.on(NodeId(node));

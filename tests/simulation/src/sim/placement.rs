@@ -7,7 +7,7 @@ use duet_proto::{Mode, NodeId, Phase, Role};
 use duet_routing::Routed;
 use tokio::time::{Instant, sleep};
 
-use super::{Bug, Finding, Plan, RECOVERY, World, newest_level, simulate, text, until, world::address};
+use super::{Bug, Finding, Plan, RECOVERY, World, simulate, text, until, world::address};
 
 pub(super) const DEAD_AFTER: Duration = Duration::from_secs(8);
 
@@ -251,7 +251,6 @@ impl Run {
     pub(super) async fn of(plan: &Plan, planted: Option<Bug>) -> Result<Run, String> {
         let mut world = World::start(plan, planted).await?;
         let client = world.client(1, Role::Admin).await?;
-        newest_level(&client).await?;
         Ok(Run { world, admin: client.admin(), client, names: Vec::new() })
     }
 

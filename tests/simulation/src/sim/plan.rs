@@ -17,10 +17,8 @@ pub struct Plan {
     pub dead_after: Option<Duration>,
     /// The seed.
     pub seed: u64,
-    /// Whether the nodes run builds of the first release, instead of this one.
-    pub first_release: bool,
-    /// Whether the nodes run builds of the second release. `first_release` takes precedence.
-    pub second_release: bool,
+    /// The highest feature level of the build with which the nodes begin.
+    pub level: Level,
     /// The number of nodes: 3 or 5.
     pub nodes: u32,
     /// The number of members of the namespace.
@@ -179,8 +177,7 @@ impl Plan {
         let slow = rng.random_ratio(1, 4);
         let mut plan = Plan {
             seed,
-            first_release: !seed.is_multiple_of(2),
-            second_release: false,
+            level: Level::NEWEST,
             nodes,
             replicas: if rng.random() { nodes } else { 3 },
             clients: rng.random_range(2..=5),
@@ -237,23 +234,19 @@ impl Plan {
     pub fn distant(self) -> Plan {
         let delay = Duration::from_millis(13 + self.seed % 20);
         let bottleneck = Some(Bottleneck { bits_per_second: 2_000_000, queue: 4 * delay });
-        Plan { delay: (delay + self.delay.0, delay + self.delay.1), bottleneck, first_release: false, ..self }
+        Plan { delay: (delay + self.delay.0, delay + self.delay.1), bottleneck, ..self }
     }
 
     /// Returns the build that the nodes run.
     #[must_use]
     pub fn build(&self) -> Build {
-        match (self.first_release, self.second_release) {
-            (true, _) => Build::first(),
-            (false, true) => Build { newest: Level::TIMESTAMPS, ..Build::new("second") },
-            (false, false) => Build::new("new"),
-        }
+        Build { newest: self.level, ..Build::new("first") }
     }
 
     /// Returns a plan for a run that causes its own faults: three nodes of this build, and no lost
     /// packets.
     pub(super) fn scripted(seed: u64) -> Plan {
-        Plan { nodes: 3, replicas: 3, loss_permille: 0, first_release: false, ..Plan::draw(seed) }
+        Plan { nodes: 3, replicas: 3, loss_permille: 0, ..Plan::draw(seed) }
     }
 
     /// Returns a plan that repeats one kind of fault on a network without other losses.

@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::{
-    Bug, Finding, Plan, World, duet, newest_level,
+    Bug, Finding, Plan, World, duet,
     placement::{Run, check, switch},
     replacements::Saved,
     simulate, text, until,
@@ -106,7 +106,6 @@ pub fn run_restored_answers(seed: u64, planted: Option<Bug>) -> Result<(), Findi
         let mut world = run.world.successor(&Plan::scripted(!seed)).await?;
         run.finish().await?;
         let operator = world.client(1, Role::Admin).await?;
-        newest_level(&operator).await?;
         saved.replace(&operator).await?;
         // Opening a cluster changes the secret, which is otherwise equal in all simulations.
         for closed in [true, false] {

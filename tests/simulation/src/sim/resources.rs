@@ -7,7 +7,7 @@ use duet_proto::{Mode, NodeId, Role};
 use tokio::time::sleep;
 
 use super::{
-    Bug, Finding, Plan, World, newest_level,
+    Bug, Finding, Plan, World,
     placement::{Run, check},
     simulate, text, until,
 };
@@ -100,7 +100,6 @@ pub fn run_disk_quota(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         let mut world = World::start(&Plan::scripted(seed), planted).await?;
         let (client, namespace) = world.create("orders", NewNamespace::strong()).await?;
         let (admin, namespace) = (client.admin(), namespace.on(NodeId(1)));
-        newest_level(&client).await?;
         admin.set_history("orders", Some(Retention::Millis(3_600_000))).await.map_err(text)?;
         admin.set_disk_quota("orders", Some(LIMIT)).await.map_err(text)?;
         sleep(Duration::from_secs(2)).await;
@@ -129,7 +128,6 @@ pub fn run_hidden_rows(seed: u64) -> Result<(), Finding> {
     simulate(seed, async {
         let mut world = World::start(&Plan::scripted(seed), None).await?;
         let (client, namespace) = world.create("limits", NewNamespace::eventual()).await?;
-        newest_level(&client).await?;
         client.admin().set_quota("limits", Quota { keys: Some(20), ..Quota::default() }).await.map_err(text)?;
         world.crash(3);
         let namespace = namespace.on(NodeId(1));

@@ -8,7 +8,7 @@ use duet_transport::sim::Link;
 use tokio::time::sleep;
 
 use super::{
-    Bug, Finding, Plan, World, duet, newest_level,
+    Bug, Finding, duet,
     placement::{Run, check, check_mode},
     simulate, text, until,
 };
@@ -108,7 +108,6 @@ pub fn run_backup_after_switch(seed: u64, planted: Option<Bug>) -> Result<(), Fi
         let mut run = Run::start(seed, 3, "", planted).await?;
         let folder = tempfile::tempdir().map_err(text)?;
         run.create("shop", NewNamespace { copies: 2, ..NewNamespace::eventual() }).await?;
-        newest_level(&run.client).await?;
         sleep(Duration::from_secs(1)).await;
         let operator = run.world.client(3, Role::Admin).await?;
         let reader = run.world.client(5, Role::Client).await?;
@@ -201,7 +200,6 @@ pub fn run_restore_beside_cut_off(seed: u64, planted: Option<Bug>) -> Result<(),
         let folder = tempfile::tempdir().map_err(text)?;
         let file = folder.path().join("stock.duet").display().to_string();
         run.create("stock", NewNamespace::strong()).await?;
-        newest_level(&run.client).await?;
         run.admin.change_settings("stock", SettingsChange::default().deferred(true)).await.map_err(text)?;
         let stock = run.client.namespace("stock").map_err(text)?;
         stock.put("tea", "saved").await.map_err(text)?;
@@ -219,39 +217,6 @@ pub fn run_restore_beside_cut_off(seed: u64, planted: Option<Bug>) -> Result<(),
         }
         run.world.stop();
         Ok(())
-    })
-}
-
-/// Backs up a cluster whose nodes are too old for quorum reads.
-///
-/// # Errors
-/// If a backup succeeds without the write of a node that is cut off, or fails once that node is back.
-pub fn run_cut_off_old_backup(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
-    let lonely = 1 + seed as u32 % 3;
-    simulate(seed, async {
-        let mut world = World::start(&Plan { second_release: true, ..Plan::scripted(seed) }, planted).await?;
-        let (_client, namespace) = world.create("split", NewNamespace::eventual()).await?;
-        let operator = world.client(3, Role::Admin).await?;
-        let folder = tempfile::tempdir().map_err(text)?;
-        let [during, after] = ["during", "after"].map(|name| folder.path().join(name));
-        sleep(Duration::from_secs(1)).await;
-
-        // Each side has writes that the other lacks.
-        world.cut(&[lonely], false, true);
-        for node in [1, 2, 3].map(NodeId) {
-            namespace.on(node).put(node.to_string(), "v").await.map_err(text)?;
-        }
-        sleep(Duration::from_secs(4)).await;
-        let result = duet(&operator, &["backup"], &during, None).await;
-        let says_so = result.as_ref().is_err_and(|error| error.contains("is incomplete"));
-        check(says_so, &format!("a backup that lacks writes ends with {result:?}"))?;
-
-        world.cut(&[lonely], false, false);
-        sleep(Duration::from_secs(10)).await;
-        duet(&operator, &["backup"], &after, None).await?;
-        let records = fs::read_to_string(after.join("split.jsonl")).map_err(text)?;
-        world.stop();
-        check(records.lines().count() == 3, &format!("a complete backup has {records}"))
     })
 }
 

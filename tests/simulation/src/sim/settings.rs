@@ -1,35 +1,30 @@
-//! Settings and options, from the level of 0.3.0 through an upgrade.
+//! Settings that change at the same time, and options that pass a forwarder.
 
 use duet_client::{Admin, Client, NewNamespace, Settings, SettingsChange};
 use duet_front::{Call, Origin, Route};
 use duet_gate::Charge;
-use duet_proto::{
-    Build, DataRequest, Level, Mutation, NamespaceName, NodeId, Op, Quota, Request, Requester, Retention, Role,
-};
+use duet_proto::{DataRequest, Mutation, NamespaceName, NodeId, Op, Quota, Request, Requester, Retention, Role};
 use futures::future::try_join_all;
 
-use super::{Bug, Finding, Plan, RECOVERY, World, duet, newest_level, placement::check, simulate, text, until};
+use super::{Bug, Finding, Plan, RECOVERY, World, duet, placement::check, simulate, text};
 
 const NAME: &str = "orders";
 
-/// Changes settings on nodes of 0.3.0, on new nodes that are held at its level, and at the newest level.
+/// Changes several settings at once, and restores them from a snapshot.
 ///
 /// # Errors
 /// If an acknowledged setting is lost, or a forwarder drops an option.
 pub fn run_settings(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
-        let mut world = World::start(&Plan { second_release: true, ..Plan::scripted(seed) }, planted).await?;
-        let operator = install(&mut world, Level::SAFEGUARDS).await?;
+        let mut world = World::start(&Plan::scripted(seed), planted).await?;
+        let operator = world.client(1, Role::Admin).await?;
         let admin = operator.admin();
-        until(async || check(operator.upgrade().await.map_err(text)?.level == Level::SAFEGUARDS, "no level 4"))
-            .await?;
-        admin.hold_level(true).await.map_err(text)?;
         admin
             .create_namespace(NAME, NewNamespace { members: vec![NodeId(1)], ..NewNamespace::strong() })
             .await
             .map_err(text)?;
 
-        // The released nodes take a patch in several steps.
+        // One patch changes several groups.
         let change =
             SettingsChange::default().history(Some(Retention::Revisions(9))).max_watches(Some(7)).pinned(true);
         let mut expected = admin.change_settings(NAME, change).await.map_err(text)?;
@@ -37,19 +32,10 @@ pub fn run_settings(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         expect(&admin, &expected).await?;
         forward_an_option(&world).await?;
 
-        // New nodes take patches at the same time, and a released node still reads them.
-        let operator = install(&mut world, Level::NEWEST).await?;
-        patch_at_once(&operator, &mut expected, 1_000_000).await?;
-        let operator = install(&mut world, Level::SAFEGUARDS).await?;
-        expect(&operator.admin(), &expected).await?;
-
-        // The level rises while settings change.
-        let operator = install(&mut world, Level::NEWEST).await?;
-        operator.admin().hold_level(false).await.map_err(text)?;
-        patch_at_once(&operator, &mut expected, 2_000_000).await?;
-        newest_level(&operator).await?;
-        patch_at_once(&operator, &mut expected, 3_000_000).await?;
-        forward_an_option(&world).await?;
+        // Patches at the same time all hold.
+        for limit in [1_000_000, 2_000_000] {
+            patch_at_once(&operator, &mut expected, limit).await?;
+        }
 
         // A snapshot brings all of them back.
         let folder = tempfile::tempdir().map_err(text)?;
@@ -62,18 +48,6 @@ pub fn run_settings(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         world.stop();
         Ok(())
     })
-}
-
-/// Restarts all nodes with a build that supports up to this level. Returns a new client.
-async fn install(world: &mut World, newest: Level) -> Result<Client, String> {
-    for node in 1..=3 {
-        world.shut_down(node).await;
-        world.install(node, Build { newest, ..Build::new("another") });
-        world.boot(node).await?;
-    }
-    let client = world.client(1, Role::Admin).await?;
-    until(async || client.admin().namespaces().await.map_err(text)).await?;
-    Ok(client)
 }
 
 /// Sets four quotas of the namespace, and four default quotas, each by a command of its own.

@@ -17,7 +17,7 @@ use duet_etcd::KvService;
 use duet_front::{Access, Users};
 pub use duet_node::Planted as Bug;
 use duet_node::{Api, ApiUsers, Node, Parts, config::Resolved};
-use duet_proto::{Build, ClusterName, GroupRole, Level, Mode, NamespaceStatus, NodeId, Role, Site, WayInBug};
+use duet_proto::{Build, ClusterName, GroupRole, Mode, NamespaceStatus, NodeId, Role, Site, WayInBug};
 use duet_store::{Committer, WallClock, memory::MemoryStore};
 use duet_transport::{
     CertificateAuthority, Identity, Principal, Tls, Validity,
@@ -406,11 +406,6 @@ impl World {
         for from in self.machines.keys() {
             self.net.set_link(address(*from).ip(), address(node).ip(), link.cloned());
         }
-    }
-
-    /// Returns whether the builds of all machines support a feature level.
-    pub(super) fn supports(&self, level: Level) -> bool {
-        self.machines.values().all(|machine| machine.build.supports(level))
     }
 
     /// Returns the bytes that each node keeps free on its disk.

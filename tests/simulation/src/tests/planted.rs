@@ -67,6 +67,7 @@ planted! {
     a_strong_disk_that_goes_back_in_time: strong_old_disk, Router::RestoredDisksRun, ["is lost"];
     an_eventual_disk_that_goes_back_in_time: eventual_old_disk, Router::RestoredDisksRun, ["gets no others"];
     a_copy_that_runs_beside_the_original: copied_node, Router::CopiesRun, ["with the same identity has to end"];
+    a_hold_that_is_ignored: old_level, Router::LiftsHeldLevel, ["a held cluster serves"];
     a_command_that_comes_before_its_level: upgrades, Router::CommandsBeforeLevel, ["has failed"];
     an_old_sum_that_spreads: old_disk_after_a_stop, Router::SupersededStartsSpeak, ["the counter was 1010"];
     a_revision_from_before_a_switch: resumed_watches, Router::RevisionsOfAnyEpoch, ["missed changes"];

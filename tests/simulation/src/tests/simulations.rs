@@ -136,10 +136,10 @@ simulations! {
     slow_requests, first 1, all 2: |seed, bug| sim::run_slow_requests(seed, bug).map(scripted), [];
     outdated_and_full, first 1, all 3: |seed, bug| sim::run_outdated_and_full(seed, bug).map(scripted), [];
     damaged_dump, first 1, all 2: |seed, _| sim::run_damaged_dump(seed).map(scripted), [];
-    cut_off_old_backup, first 1, all 3: |seed, bug| sim::run_cut_off_old_backup(seed, bug).map(scripted), [];
     cut_off_save, first 1, all 6: |seed, bug| sim::run_cut_off_save(seed, bug).map(scripted), [];
     restore_beside_cut_off, first 3, all 6: |seed, bug| sim::run_restore_beside_cut_off(seed, bug).map(scripted), [];
     backup_after_switch, first 1, all 6: |seed, bug| sim::run_backup_after_switch(seed, bug).map(scripted), [];
+    old_level, first 4, all 12: |seed, bug| sim::run_old_level(seed, bug).map(scripted), [];
     earlier_cluster, first 1, all 8: |seed, bug| sim::run_earlier_cluster(seed, bug).map(scripted), [];
     split_replacement, first 1, all 3: |seed, bug| sim::run_split_replacement(seed, bug).map(scripted), [];
     replaced_locks, first 1, all 6: |seed, bug| sim::run_replaced_locks(seed, bug).map(scripted), [];
@@ -236,7 +236,6 @@ fn with<const N: usize>(seed: u64, features: [Feature; N], bug: Option<Bug>) -> 
 /// Runs the product with some features, while one member after another is cut off. Most switches exclude a member.
 fn cut_off<const N: usize>(seed: u64, features: [Feature; N], bug: Option<Bug>) -> Checked {
     let ProductPlan { base, spaces, .. } = ProductPlan::ambush(seed);
-    let base = Plan { first_release: false, ..base };
     product(&ProductPlan { base, spaces, without_percent: 80, ..ProductPlan::with(seed, features) }, bug)
 }
 

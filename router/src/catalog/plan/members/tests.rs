@@ -326,11 +326,6 @@ fn a_new_member_is_filled_before_it_counts_and_an_old_one_goes_when_it_is_not_ne
     let record = store.record("e");
     assert_eq!((record.version, &record.state, &record.left), (4, &NamespaceState::Stable, &nodes(&[3])));
     assert!(!record.holds(NodeId(3)));
-    assert_eq!(
-        plan(&store.view(), &set(&[1, 2, 3]), 0, &[]).unwrap_err().code(),
-        "invalid_request",
-        "only at level 4"
-    );
 }
 
 #[test]

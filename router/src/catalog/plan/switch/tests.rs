@@ -160,14 +160,7 @@ impl World {
             held: Box::new(held),
         };
         let waited = if long { ATTEMPT_TIMEOUT * 30 } else { Duration::ZERO };
-        let at = ReportTime {
-            waited,
-            wall_ms: 0,
-            round_trip: Duration::ZERO,
-            short_attempts: true,
-            notes_drained: true,
-            planted: None,
-        };
+        let at = ReportTime { waited, wall_ms: 0, round_trip: Duration::ZERO, planted: None };
         let Some(plan) = advance_switch(&name("e").unwrap(), &entry, node, &report, None, at) else { return };
         assert!(self.store.commit(&plan), "planned on what is there");
         let after = self.record();
@@ -334,14 +327,7 @@ fn an_end_that_is_in_the_log_cannot_be_taken_back() {
     assert!(!back(&world), "asked for again, it stays");
     world.store.admin(&abort).unwrap();
     let base = world.record().base.unwrap();
-    let at = ReportTime {
-        waited: Duration::ZERO,
-        wall_ms: 0,
-        round_trip: Duration::ZERO,
-        short_attempts: true,
-        notes_drained: true,
-        planted: None,
-    };
+    let at = ReportTime { waited: Duration::ZERO, wall_ms: 0, round_trip: Duration::ZERO, planted: None };
     let said = |world: &World, node, report| {
         advance_switch(&name("e").unwrap(), &world.store.entry("e"), NodeId(node), &report, Some(40), at)
     };

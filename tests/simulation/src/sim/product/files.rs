@@ -187,8 +187,6 @@ impl Backup {
     /// Restores it into a new cluster, and compares the two. Returns the number of records.
     pub(super) async fn restore(&self, world: &mut World, rng: &mut impl Rng) -> Result<usize, String> {
         let (client, path) = (world.client(ADMIN, Role::Admin).await?, self.folder.path());
-        let is_ready = async || client.upgrade().await.is_ok_and(|info| info.level == duet_proto::Level::NEWEST);
-        until(async || is_ready().await.then_some(()).ok_or("the level does not rise".into())).await?;
         for longest_ms in [300, 1500] {
             drop(duet(&client, &["restore", "--yes"], path, moment(rng, longest_ms)).await);
         }

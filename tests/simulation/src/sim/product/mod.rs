@@ -42,7 +42,7 @@ use std::{
 };
 
 use duet_client::{Client, KeyRange, Namespace, Retention};
-use duet_proto::{Level, Mode, Role, portion::Shrunk};
+use duet_proto::{Mode, Role, portion::Shrunk};
 use duet_typed::ledger::SHORT_MS;
 use futures::{
     TryStreamExt,
@@ -206,7 +206,7 @@ impl Run<'_> {
             let work =
                 members::direct_driver(self.operator.admin(), self.spaces.clone(), plan.base.nodes, self.task(0));
             self.spawn(Feature::Placement, work);
-        } else if plan.base.build().newest >= Level::PLACEMENT {
+        } else {
             until(async || self.operator.admin().hold_balance(true).await.map_err(text)).await?;
         }
         if plan.has(Feature::Rights) || plan.has(Feature::Quotas) {
@@ -320,7 +320,6 @@ impl Run<'_> {
             self.clients.typed.push(clients);
         }
         if plan.has(Feature::Conflicts) || plan.has(Feature::RepeatedAdditions) {
-            super::newest_level(&self.operator).await?;
             let rivals = Rivals::new(&self.open(first + 14, space).await?, space.clone());
             let (putting, adding) = (rivals.clone().put(self.task(at)), rivals.clone().add(self.task(at)));
             if plan.has(Feature::Conflicts) {

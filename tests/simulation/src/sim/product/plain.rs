@@ -190,8 +190,8 @@ pub(super) async fn start(
                 space: space.clone(),
                 clock: Box::new(world.clock()),
                 known: BTreeMap::new(),
-                // The first release stamps a write whenever it arrives. Large values slow the other features down.
-                gives_up: plan.stays(at, Mode::Eventual) && !plan.base.first_release && !plan.has(Feature::Restore),
+                // Large values slow the other features down.
+                gives_up: plan.stays(at, Mode::Eventual) && !plan.has(Feature::Restore),
                 stays_eventual: plan.stays(at, Mode::Eventual),
                 disks_fill: plan.base.faults.iter().any(|(_, fault)| matches!(fault, Fault::FullDisk { .. })),
                 abandoned: Vec::new(),

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use duet_proto::Mode;
+use duet_proto::{Level, Mode};
 use rand::{
     Rng, SeedableRng,
     seq::{IndexedRandom, IteratorRandom},
@@ -12,7 +12,7 @@ use rand_chacha::ChaCha8Rng;
 use super::Feature;
 use crate::sim::{Fault, Plan};
 
-/// The features that the first release has.
+/// The features of the simplest runs.
 const BASIC: [Feature; 4] = [Feature::Plain, Feature::Switches, Feature::Exclusions, Feature::Faults];
 
 /// All properties of a run. The seed determines them.
@@ -72,7 +72,6 @@ impl ProductPlan {
     pub fn with(seed: u64, features: impl Into<BTreeSet<Feature>>) -> ProductPlan {
         let mut plan = ProductPlan { features: features.into(), ..ProductPlan::basic(seed) };
         if !plan.features.is_subset(&BASIC.into()) {
-            plan.base.first_release = false;
             plan.spaces.truncate(if plan.has(Feature::Restore) { 1 + (seed % 3 / 2) as usize } else { 2 });
         }
         if plan.has(Feature::Typed) || plan.has(Feature::Locks) || plan.moves_members() {
@@ -173,12 +172,12 @@ impl ProductPlan {
         self
     }
 
-    /// Draws a plan for a rolling upgrade from the first or the second release. The faults repeat before each step.
+    /// Draws a plan for a rolling upgrade from the last release. The faults repeat before each step.
     #[must_use]
     pub fn upgrade(seed: u64) -> ProductPlan {
         let features = BTreeSet::from_iter(BASIC.into_iter().chain([Feature::Transactions, Feature::Timestamps]));
         let mut plan = ProductPlan { upgrade: true, ..ProductPlan::with(seed, features) };
-        (plan.base.first_release, plan.base.second_release) = (seed.is_multiple_of(2), true);
+        plan.base.level = Level::OLDEST_SERVED;
         plan.base.work = Duration::from_millis(1500);
         plan
     }
@@ -224,7 +223,7 @@ impl ProductPlan {
         self.features.contains(&feature)
     }
 
-    /// Draws a plan with the features of the first release.
+    /// Draws a plan with the basic features.
     #[must_use]
     pub fn basic(seed: u64) -> ProductPlan {
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x5717_c4ed);

@@ -10,7 +10,7 @@ use std::{
 };
 
 use duet_client::{Admin, ClientError, SwitchInfo};
-use duet_proto::{Class, Error, Level, Mode, NodeId, Phase, Role};
+use duet_proto::{Class, Error, Mode, NodeId, Phase, Role};
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
@@ -193,7 +193,7 @@ pub(super) async fn wait_for_switches(
 }
 
 /// Switches a namespace to the other mode and back. Without faults, each switch must end in time.
-/// Late writes are merged before each of them. Below feature level 4, only a strong epoch merges them.
+/// Late writes are merged before each of them.
 pub(super) async fn there_and_back(
     world: &mut World,
     space: &SwitchedSpace,
@@ -203,8 +203,7 @@ pub(super) async fn there_and_back(
     let admin = admin(world, Instant::now() + within).await?;
     for _ in 0..2 {
         let (epoch, mode) = space.now();
-        let must_merge = mode == Mode::Strong || world.supports(Level::CONFLICTS);
-        until(&admin, space, Instant::now() + within, |info| info.owed.is_empty() || !must_merge).await?;
+        until(&admin, space, Instant::now() + within, |info| info.owed.is_empty()).await?;
         let deadline = Instant::now() + within;
         while let Err(error) = admin.switch_mode(&space.name, other(mode), Vec::new()).await {
             if Instant::now() >= deadline {

@@ -1,14 +1,14 @@
 //! This node's part in raising the cluster's feature level. `catalog/plan/level.rs` has the rules.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use duet_proto::{Epoch, Error, Level, NamespaceId};
+use duet_proto::{Epoch, Error, Level, NamespaceId, planted_bug};
 use duet_store::{NodeIdentity, StoreError, level_batch};
 use tokio::time::timeout;
 
-use super::{
+use super::super::{
     RouterState,
-    reconcile::{LATER, execute},
+    reconcile::{LATER, SOON, execute},
     system_group::refuse,
 };
 use crate::catalog::{
@@ -19,13 +19,9 @@ use crate::catalog::{
 /// Pause before the level is compared again without a change of the catalog.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Reports this node's build, records a higher level on its disk, and raises the cluster's level if
-/// this node leads the system group. Runs until the router ends.
-pub(super) async fn run(router: &RouterState) -> Error {
-    if router.config.build.newest == Level::FIRST {
-        // Builds of the first release know no levels. Simulations contain such nodes.
-        return std::future::pending().await;
-    }
+/// Reports this node's build, records a higher level on its disk, and raises the cluster's level.
+/// Opens the barrier once the level suffices. Runs until the router ends.
+pub(in crate::service) async fn run(router: &RouterState) -> Error {
     let mut ready = router.config.start.level;
     loop {
         let changed = router.catalog.view.changed();
@@ -43,6 +39,14 @@ pub(super) async fn run(router: &RouterState) -> Error {
             tracing::info!(level = %wanted, "only builds that support this feature level can open the disk from now on");
             ready = wanted;
         }
+        // The disk comes first. Otherwise an earlier release could open it after this one has written new formats.
+        if level.is_served() && ready.is_served() && !router.barrier.is_open() {
+            if let Err(error) = open_replicas(router).await {
+                return router.fatal(&error.into());
+            }
+            router.barrier.open();
+        }
+
         let me = router.config.me;
         let process = router.config.process;
         if let Some(why) = plan::level::refuse_copy(&view, me, process) {
@@ -60,12 +64,22 @@ pub(super) async fn run(router: &RouterState) -> Error {
                     _ => None,
                 }
             }
-            None if leads() == Some(me) => plan::level::advance(&view, &router.config.secret),
+            // The leader may run the last release, which would wait for every node. A stale view cannot commit the step.
+            None if !level.is_served()
+                && router.registration.is_registered()
+                && router.config.build.newest.is_served() =>
+            {
+                let mut view = view.clone();
+                planted_bug!(router, LiftsHeldLevel, view = without_hold(&view));
+                plan::level::lift(&view, &router.config.secret)
+            }
+            None if leads() == Some(me) => plan::level::advance(&view),
             None => None,
         };
         let pause = match step {
             Some(plan) if execute(router, &plan).await => continue,
             Some(_) => LATER,
+            None if !level.is_served() => SOON,
             None => CHECK_INTERVAL,
         };
         timeout(pause, changed).await.ok();
@@ -78,7 +92,19 @@ fn has_other_address(router: &RouterState, view: &View) -> bool {
     entry.is_some_and(|entry| entry.boot == router.config.start.boot && entry.address != router.config.address)
 }
 
+async fn open_replicas(router: &RouterState) -> Result<(), StoreError> {
+    router.strong.open_groups().await?;
+    router.eventual.open_replicas().await
+}
+
 async fn record_level(router: &RouterState, level: Level) -> Result<(), StoreError> {
     let identity = NodeIdentity { cluster: router.config.cluster.clone(), node: router.config.me };
     router.committer.submit(level_batch(&identity, level, &router.config.build)?).await
+}
+
+/// Serves only a planted bug.
+fn without_hold(view: &View) -> Arc<View> {
+    let mut view = view.clone();
+    view.level.iter_mut().for_each(|entry| Arc::make_mut(&mut entry.record).held = false);
+    Arc::new(view)
 }

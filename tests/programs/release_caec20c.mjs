@@ -1,11 +1,11 @@
-// A program for the JavaScript package of the release 43d9c61. It must run with every later release, so never change it.
+// A program for the JavaScript package of the release caec20c. It must run until the next release replaces it.
 //
 // DUET_URLS names three nodes. The namespace `past` has a history. In `contested`, the keys a to d each have a conflict.
 
 import { deepEqual, equal, ok, rejects } from "node:assert/strict";
 import { setTimeout as pause } from "node:timers/promises";
 
-import { Client, DuetError, Entry, Lease, Lock, Namespace, Watch } from "duet-client";
+import { Client, Deferred, DuetError, Entry, Lease, Lock, Namespace, Watch } from "duet-client";
 
 /** @import { BatchResult, Condition, Conflict, Data, Mode, Options, Step, Tuning, WatchEvent } from "duet-client" */
 
@@ -301,6 +301,43 @@ async function conflicts(contested) {
   }
 }
 
+/** @param {Namespace} orders */
+async function documentsAndLists(orders) {
+  await orders.put("menu/today", "one cake");
+  const menu = await orders.mirror("menu/");
+  const visitor = orders.newSession();
+  equal(await visitor.updateJson("last-number", (last) => Number(last ?? 0) + 1), 1);
+  await visitor.putJson("placed/1", { item: menu.get("menu/today")?.text }, { ifAbsent: true });
+  await visitor.putJson("placed/2", { item: "tea" });
+  await orders.put("menu/today", "two cakes");
+  while (menu.get("menu/today")?.text !== "two cakes") ok(await menu.changed({ timeout: MINUTE }));
+  menu.close();
+
+  const later = orders.newSession(visitor.session);
+  deepEqual(await later.getJson("placed/1", { timeout: MINUTE }), { item: "one cake" });
+  deepEqual((await first(later.scan({ prefix: "placed/", reverse: true, limit: 1 })))?.json(), { item: "tea" });
+  deepEqual(await each("key", later.scan({ prefix: "placed/", after: "placed/1", page: 1 })), ["placed/2"]);
+  deepEqual(await each("key", later.scan({ prefix: "placed", folders: true })), ["placed/"]);
+  await later.update("placed/1", () => null);
+  equal(await later.count({ prefix: "placed/" }), 1);
+
+  const lock = await orders.lock("locks/report");
+  ok((await orders.transaction([{ holds: lock }], [{ put: { key: "report", value: "done" } }])).held);
+  ok(!lock.signal.aborted);
+  await lock.release();
+}
+
+/** @type {(client: Client, stock: Namespace) => Promise<void>} */
+async function deferredWrites(client, stock) {
+  await client.setDeferred("orders", true);
+  await stock.setCounter("teapots", 3);
+  const conditions = [{ at_least: { key: "teapots", number: 2 } }];
+  const sale = await stock.runOrDefer([{ add: { key: "teapots", amount: -2 } }], { conditions });
+  ok(sale instanceof Deferred || sale.held);
+  equal(await stock.counter("teapots", { deferred: true }), 1n);
+  deepEqual((await stock.deferredWrites({ refused: true })).writes, []);
+}
+
 const client = new Client(URLS, { user: "ops", password: "secret", timeout: MINUTE });
 await cluster(client);
 for (const name of ["orders", "carts"]) {
@@ -310,6 +347,8 @@ for (const name of ["orders", "carts"]) {
 await conditions(client.namespace("orders"));
 await batches(client.namespace("orders"));
 await leasesAndLocks(client.namespace("orders"));
+await documentsAndLists(client.namespace("orders"));
+await deferredWrites(client, client.namespace("orders"));
 await history(client.namespace("past"));
 await watches(client.namespace("past"));
 await conflicts(client.namespace("contested"));

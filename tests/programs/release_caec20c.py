@@ -1,4 +1,4 @@
-"""A program for the Python package of the release 43d9c61. It must run with every later release, so never change it.
+"""A program for the Python package of the release caec20c. It must run until the next release replaces it.
 
 DUET_URLS names three nodes. The namespace `past` has a history. In `contested`, the keys a to d each have a conflict.
 """
@@ -10,12 +10,14 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 from duet_client import (
+    DELETE,
     BatchResult,
     Client,
     CompareFailed,
     Conflict,
     ConflictWrite,
     Data,
+    Deferred,
     DuetError,
     Entry,
     Event,
@@ -291,6 +293,39 @@ def conflicts(contested: Namespace) -> None:
         time.sleep(0.05)
 
 
+def documents_and_lists(orders: Namespace) -> None:
+    orders.put("menu/today", "one cake")
+    with orders.mirror("menu/") as menu:
+        visitor = orders.new_session()
+        assert visitor.update_json("last-number", lambda last: (last or 0) + 1) == 1
+        visitor.put_json("placed/1", {"item": menu["menu/today"].text}, if_absent=True)
+        visitor.put_json("placed/2", {"item": "tea"})
+        orders.put("menu/today", "two cakes")
+        while menu["menu/today"].text != "two cakes":
+            assert menu.changed(timeout=60)
+
+    later = orders.new_session(visitor.session).tuned(timeout=60)
+    assert later.get_json("placed/1") == {"item": "one cake"}
+    assert [entry.json()["item"] for entry in later.scan(prefix="placed/", reverse=True, limit=1)] == ["tea"]
+    assert keys(later.scan(prefix="placed/", after="placed/1", page_size=1)) == [b"placed/2"]
+    assert keys(later.scan(prefix="placed", folders=True)) == [b"placed/"]
+    later.update("placed/1", lambda _: DELETE)
+    assert later.count(prefix="placed/") == 1
+
+    with orders.lock("locks/report") as lock:
+        assert orders.transaction([when.holds(lock)], [step.put("report", "done")]).held
+        assert not lock.wait_lost(0)
+
+
+def deferred_writes(client: Client, stock: Namespace) -> None:
+    client.set_deferred("orders", True)
+    stock.set_counter("teapots", 3)
+    sale = stock.run_or_defer([step.add("teapots", -2)], conditions=[when.at_least("teapots", 2)])
+    assert isinstance(sale, Deferred) or sale.held
+    assert stock.counter("teapots", deferred=True) == 1
+    assert stock.deferred_writes(refused=True).writes == []
+
+
 async def data_with_asyncio(shop: aio.Namespace) -> None:
     await shop.tuned(freshness="quorum", copies=3).put("tea", "green")
     assert found(await shop.resume(session=shop.session).get("tea")).text == "green"
@@ -376,6 +411,8 @@ def main() -> None:
         conditions(client.namespace("orders"))
         batches(client.namespace("orders"))
         leases_and_locks(client.namespace("orders"))
+        documents_and_lists(client.namespace("orders"))
+        deferred_writes(client, client.namespace("orders"))
         history(client.namespace("past"))
         watches(client.namespace("past"))
         conflicts(client.namespace("contested"))

@@ -1,4 +1,4 @@
-//! Version 5 of the protocol. Each message ends with tagged fields, so it can grow without another version.
+//! The bytes of requests and answers. Each message ends with tagged fields, so it can grow without another version of the protocol.
 //!
 //! ```text
 //!   request:  id │ timeout │ body │ options
@@ -10,11 +10,21 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{ReplyFormat, RequestFrame};
 use crate::{
     Admin, Consistency, DataRequest, Epoch, Error, Meta, NamespaceName, Op, Query, Request, RequestOptions, Response,
     Token, WriteId, bounded::list, frame, op::MANY,
 };
+
+/// A request that has arrived.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RequestFrame {
+    /// The number of the request on its connection.
+    pub id: u64,
+    /// The time for the request in milliseconds, from the arrival of the frame on.
+    pub timeout_ms: u32,
+    /// The request.
+    pub request: Request,
+}
 
 /// A request without its options. A sender lends the fields.
 #[derive(Serialize, Deserialize)]
@@ -37,7 +47,9 @@ fn tokens<'de, 'a, D: Deserializer<'de>>(from: D) -> Result<Cow<'a, [Token]>, D:
     list::<_, _, MANY>(from).map(Cow::Owned)
 }
 
-pub(super) fn encode_request(id: u64, timeout_ms: u32, request: &Request) -> Bytes {
+/// Encodes a request. `id` is its number on the connection.
+#[must_use]
+pub fn encode_request(id: u64, timeout_ms: u32, request: &Request) -> Bytes {
     let encode = |body: Body<'_>, options: &RequestOptions| frame::encode(&(id, timeout_ms, &body, options));
     match request {
         Request::Data(DataRequest { namespace, epoch, op, attempt, tokens, consistency, options }) => {
@@ -57,7 +69,11 @@ pub(super) fn encode_request(id: u64, timeout_ms: u32, request: &Request) -> Byt
     }
 }
 
-pub(super) fn decode_request(version: u32, bytes: &[u8]) -> Result<RequestFrame, Error> {
+/// Decodes a request.
+///
+/// # Errors
+/// [`Error::Malformed`], or [`Error::NeedsUpgrade`] for a mandatory option that this build does not know.
+pub fn decode_request(bytes: &[u8]) -> Result<RequestFrame, Error> {
     let (id, timeout_ms, body, options): (u64, u32, Body<'_>, RequestOptions) = frame::decode(bytes)?;
     options.unknown.check("option")?;
 
@@ -78,17 +94,23 @@ pub(super) fn decode_request(version: u32, bytes: &[u8]) -> Result<RequestFrame,
         Body::Timestamps(count) => Request::Timestamps(count),
         Body::Query(query) => Request::Query(query.into_owned()),
     };
-    Ok(RequestFrame { timeout_ms, request, reply: ReplyFormat::new(version, id) })
+    Ok(RequestFrame { id, timeout_ms, request })
 }
 
-pub(super) fn encode_response(id: u64, response: &Response) -> Bytes {
+/// Encodes the answer to the request with this number.
+#[must_use]
+pub fn encode_response(id: u64, response: &Response) -> Bytes {
     match response {
         Response::Data(answer) => frame::encode(&(id, response, &answer.meta)),
         _ => frame::encode(&(id, response, &Meta::default())),
     }
 }
 
-pub(super) fn decode_response(bytes: &[u8]) -> Result<(u64, Response), Error> {
+/// Decodes an answer, and the number of its request.
+///
+/// # Errors
+/// As [`decode_request`].
+pub fn decode_response(bytes: &[u8]) -> Result<(u64, Response), Error> {
     let (id, mut response, meta): (u64, Response, Meta) = frame::decode(bytes)?;
     meta.unknown.check("field")?;
 
