@@ -41,16 +41,25 @@
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 pub mod catalog;
-mod dump;
-mod export;
+mod cluster;
+mod config;
 mod failpoint;
-mod fallback;
+mod metrics;
 mod placement;
 mod planted;
-mod service;
+mod replicas;
+mod rescue;
+mod router;
+mod serve;
+mod state;
+mod tasks;
+mod upgrade;
 
 pub use catalog::{Entry, NamespaceState, Secret, View, plan::enrolment::Newcomer};
+pub use cluster::{admission::PeerLink, enrolment::KeyRegistry, monitor::Sensors};
+pub use config::{Config, Founder};
 pub use duet_gate::Planted as GatePlanted;
-pub use dump::{DiskError, save_disk};
+pub use metrics::Metrics;
 pub use planted::Planted;
-pub use service::{Config, Founder, KeyRegistry, Metrics, PeerLink, Router, Sensors};
+pub use rescue::dump::{DiskError, save_disk};
+pub use router::Router;

@@ -9,11 +9,14 @@
 //!
 //! The planner remembers nothing, so any node can take over. `specs/placement.md` explains why its moves come to an end.
 
+pub(crate) mod driver;
 mod facts;
 mod leaders;
 mod replicas;
+pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tie_breaker;
 mod voters;
 
 use std::fmt;

@@ -1,0 +1,61 @@
+//! The cluster to which this node belongs. The transport refuses the nodes of all others.
+
+use std::collections::BTreeMap;
+
+use duet_proto::{
+    Boot, NamespaceName,
+    founding::{ClusterIdentity, Founding},
+    planted_bug,
+};
+use duet_store::{Batch, Start, StoreError, founding_batch};
+use parking_lot::Mutex;
+
+use crate::state::RouterState;
+
+/// The founding that this node has stored when it was admitted.
+pub(crate) struct StoredFounding(Mutex<Option<Founding>>);
+
+impl StoredFounding {
+    pub(crate) fn new(start: &Start) -> StoredFounding {
+        StoredFounding(Mutex::new(start.founding.clone()))
+    }
+}
+
+/// Binds this node to a cluster, together with `batch`. It has no replica yet, so no other cluster has changed one.
+pub(crate) async fn bind(router: &RouterState, founding: Founding, mut batch: Batch) -> Result<(), StoreError> {
+    batch.append(founding_batch(&founding)?);
+    router.committer.submit(batch).await?;
+    *router.founding.0.lock() = Some(founding);
+    publish(router);
+    Ok(())
+}
+
+/// Tells the transport what this node knows of its cluster.
+pub(crate) fn publish(router: &RouterState) {
+    let mut identity = current(router);
+    planted_bug!(router, NameIsIdentity, identity = ClusterIdentity::default());
+    if let Some(node) = router.monitor.sensors.get() {
+        node.belong_to(&identity);
+    }
+}
+
+/// Returns the identity. Releases up to 0.3.0 have left it in the list of founders, or in the catalog.
+pub(crate) fn current(router: &RouterState) -> ClusterIdentity {
+    let view = router.view();
+    let started = view.nodes.iter().filter(|(_, entry)| entry.record.boot > Boot(0));
+    let mut disks = BTreeMap::from_iter(started.map(|(node, entry)| (*node, entry.record.disk)));
+
+    let stored = router.founding.0.lock().clone();
+    let of_founders = || router.config.start.founders.as_ref().map(Founding::from);
+    let of_catalog = || {
+        let founders = &view.namespace(&NamespaceName::system())?.record.initial;
+        Some(Founding(founders.iter().map(|node| (*node, disks.get(node).copied())).collect()))
+    };
+    let founding = stored.or_else(of_founders).or_else(of_catalog);
+
+    for (node, disk) in founding.iter().flat_map(|founding| &founding.0) {
+        disks.extend(disk.map(|disk| (*node, disk)));
+    }
+    let founded_ms = view.secret.as_ref().map_or(0, |secret| secret.stamp.hlc.millis());
+    ClusterIdentity { founding, disks, founded_ms }
+}

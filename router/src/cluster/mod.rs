@@ -1,0 +1,15 @@
+pub(crate) mod administration;
+pub(crate) mod admission;
+pub(crate) mod audit;
+pub(crate) mod calls;
+pub(crate) mod enrolment;
+pub(crate) mod generations;
+pub(crate) mod identity;
+pub(crate) mod local_catalog;
+pub(crate) mod local_view;
+pub(crate) mod monitor;
+pub(crate) mod registration;
+pub(crate) mod system_group;
+pub(crate) mod voters;
+pub(crate) mod wakeups;
+pub(crate) mod write_ids;

@@ -1,0 +1,117 @@
+//! The members of the catalog's group, and the last steps of a node's removal. `specs/model/src/voters.rs` checks these rules.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use duet_engine_strong::{GroupInfo, MembersChange, Membership};
+use duet_proto::{Boot, Epoch, Error, NamespaceId, NamespaceName, NodeId, NodePhase};
+use tokio::time::{Instant, sleep};
+
+use super::{audit, monitor};
+use crate::{
+    catalog::{View, plan},
+    placement::choose_voters,
+    replicas::reconcile::{LATER, PLAN_TIMEOUT, SOON},
+    state::RouterState,
+};
+
+/// The time from the loss of a node's vote until its removal is committed, roughly.
+const REMOVAL_TIME: Duration = Duration::from_millis(300);
+
+/// Takes the steps that are due whenever this node leads the catalog. Runs until the router ends.
+pub(crate) async fn run(router: &RouterState) -> Error {
+    loop {
+        let view = router.view();
+        let step = step(router)
+            .await
+            .inspect_err(|error| tracing::debug!(%error, "cannot change the members of the catalog's group yet"));
+        // During a removal, this node may be about to take over.
+        let pause = if step == Ok(MembersChange::Done) && leaving(&view).is_none() { LATER } else { SOON };
+        router
+            .catalog
+            .view
+            .until(Instant::now() + pause, |now| now.nodes != view.nodes || now.placements != view.placements)
+            .await;
+    }
+}
+
+/// Returns the catalog's group, if this node leads it.
+pub(crate) fn led_group(router: &RouterState) -> Option<GroupInfo> {
+    router.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).filter(|group| group.leader == Some(router.config.me))
+}
+
+async fn step(router: &RouterState) -> Result<MembersChange, Error> {
+    let Some(group) = led_group(router).filter(|_| router.view().next.is_some()) else {
+        return Ok(MembersChange::Done);
+    };
+    retire_replaced(router).await?;
+    let wanted = membership(router, &router.view(), &group);
+    if (&wanted.voters, &wanted.learners) == (&group.voters, &group.learners) && leaving(&router.view()).is_none() {
+        return Ok(MembersChange::Done);
+    }
+    // An earlier leader may have proposed to remove a node that an older view would give a vote.
+    router.catalog.refresh(Instant::now() + PLAN_TIMEOUT).await?;
+    let view = router.view();
+    let change = router.strong.set_membership(group.id, membership(router, &view, &group)).await;
+    let change = change.map_err(|error| Error::Changing { namespace: group.name, why: error.to_string() })?;
+    if let Some(node) = leaving(&view).filter(|_| change == MembersChange::Done) {
+        let event = audit::own_event(router, None, "complete removal", node.to_string());
+        audit::execute_as(router, &plan::nodes::remove(&view, node)?, event).await?;
+    }
+    Ok(change)
+}
+
+/// Returns the members that the group should have. Nodes that have never started are left out, because the others would wait.
+fn membership(router: &RouterState, view: &View, group: &GroupInfo) -> Membership {
+    let all = view.namespace(&NamespaceName::system()).into_iter().flat_map(|entry| entry.record.members.clone());
+    // Founders without an entry are about to register themselves.
+    let started =
+        BTreeSet::from_iter(all.filter(|node| view.nodes.get(node).is_none_or(|entry| entry.record.boot > Boot(0))));
+    let voters =
+        choose_voters(&monitor::nodes(router, view), &group.voters, router.config.me, &monitor::away(router, view));
+    Membership { learners: &started - &voters, voters, term: Some(group.term) }
+}
+
+fn leaving(view: &View) -> Option<NodeId> {
+    view.started().find(|node| view.placement_of(*node).phase == NodePhase::Leaving)
+}
+
+/// Begins to remove the replaced nodes that no namespace needs any more.
+async fn retire_replaced(router: &RouterState) -> Result<(), Error> {
+    let view = router.view();
+    for (node, successor) in
+        Vec::from_iter(view.placements.keys().filter_map(|node| Some((*node, view.successor(*node)?))))
+    {
+        if let Ok(plan) = plan::nodes::request_removal(&view, node, &monitor::away(router, &view)) {
+            audit::execute_as(
+                router,
+                &plan,
+                audit::own_event(router, None, "remove node", format!("{node}: node {successor} has replaced it")),
+            )
+            .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Waits until a node that is leaving has been removed.
+pub(crate) async fn await_removal(router: &RouterState, node: NodeId, deadline: Instant) -> Result<(), Error> {
+    while router.catalog.view.until(deadline.min(Instant::now() + SOON), |view| !view.is_active(node)).await.is_none()
+    {
+        // The others may disconnect this node before it learns of its own removal.
+        if node == router.config.me
+            && router
+                .strong
+                .group(NamespaceId::SYSTEM, Epoch::FIRST)
+                .is_some_and(|group| !group.voters.contains(&node))
+        {
+            sleep(REMOVAL_TIME).await;
+            break;
+        }
+        if Instant::now() >= deadline {
+            return Err(Error::OutcomeUnknown {
+                why: format!("node {node} will be removed as soon as a majority of the other nodes answers"),
+            });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,509 @@
+//! The public interface of the router: requests by namespace name, administration, and status.
+
+use std::{cmp::Reverse, collections::BTreeMap, future::Future, sync::Arc};
+
+use duet_engine_eventual::Handle as Eventual;
+use duet_engine_strong::Handle as Strong;
+use duet_gate::{Gate, Policy};
+use duet_proto::{
+    Admin, Answer, Boot, DataRequest, DiskId, Epoch, Error, Freshness, Level, Mode, NamespaceId, NamespaceInfo,
+    NamespaceName, NamespaceStatus, NodeFacts, NodeId, NodeInfo, Process, RequestOptions, Requester, Response,
+    Storage, Topology, UpgradeInfo, Usage, Who,
+    audit::AuditEvent,
+    deferred::{OutboxPage, OutboxRequest, OutboxStatus},
+    planted_bug,
+};
+use duet_store::{Committer, NodeClock};
+use tokio::{sync::watch, time::Instant};
+
+use crate::{
+    catalog::{Entry, NamespaceRecord, View, namespace_info, phase, plan},
+    cluster::{
+        administration,
+        admission::PeerLink,
+        enrolment::KeyRegistry,
+        identity,
+        monitor::{self, Sensors},
+    },
+    config::{Config, Founder},
+    metrics::Metrics,
+    placement::{driver, tie_breaker},
+    replicas::switch_status,
+    rescue::{recovery, snapshots},
+    serve::{dispatch, outbox, reservations, storage, timestamps::Timestamps},
+    state::RouterState,
+    upgrade,
+};
+
+/// Routes requests and administers the catalog. Clones share one router.
+#[derive(Clone)]
+pub struct Router {
+    pub(crate) state: Arc<RouterState>,
+}
+
+impl Router {
+    /// Starts the router. The engines must already run. The future follows the catalog and makes
+    /// the local replicas match it. It ends only with an error that an operator must see.
+    ///
+    /// The router first reads the catalog on its disk. A node that cannot reach any other therefore
+    /// still knows its namespaces.
+    ///
+    /// If the disk contains no catalog, the node takes part only after other nodes have admitted it
+    /// over `link`.
+    ///
+    /// The router calls `peers` with the addresses of all other nodes, first when the future is
+    /// polled, and then after each change. Until the catalog is known, these are the founders.
+    pub fn start(
+        config: Config,
+        strong: Strong,
+        eventual: Eventual,
+        clock: Arc<NodeClock>,
+        committer: Committer,
+        link: PeerLink,
+        peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>) + Send + 'static,
+    ) -> (Router, impl Future<Output = Error> + Send + 'static) {
+        let (timestamps, requests) = Timestamps::new();
+        let state = Arc::new(RouterState::new(config, strong, eventual, clock, committer, &link, timestamps));
+        if let Err(error) = state.catalog.catch_up(u64::MAX) {
+            // The future meets the same error and returns it.
+            tracing::error!(%error, "cannot read the catalog at the start");
+        }
+        // The engines have opened the replicas of such a disk. A node that is cut off serves them at once.
+        if state.config.start.level.is_served() && state.view().cluster_level().level.is_served() {
+            state.barrier.open();
+        }
+        let unreadable = state.outboxes.load(&**state.strong.store()).err().map(|error| error.at(state.config.me));
+        let task = crate::tasks::run(state.clone(), unreadable, link, requests, peers);
+        (Router { state }, task)
+    }
+
+    /// Gives the router the sensors of its node. Until then, it takes all nodes for alive, and moves nothing.
+    pub fn set_sensors(&self, sensors: impl Sensors + 'static) {
+        sensors.fence(&self.state.generations.latest());
+        let _ = self.state.monitor.sensors.set(Box::new(sensors));
+        identity::publish(&self.state);
+    }
+
+    /// Returns all nodes that have started, as this one sees them.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<NodeFacts> {
+        monitor::describe(&self.state, &monitor::nodes(&self.state, &self.view()))
+    }
+
+    /// Executes an operation on the data of a namespace. [`NamespaceName::SYSTEM`] can be read like
+    /// any other namespace, so the request must have passed the [gate](Router::gate). Writes to it
+    /// are refused.
+    ///
+    /// # Errors
+    /// The errors of the engines, [`Error::NamespaceNotFound`], and [`Error::NotHere`] with the
+    /// members if this node is not one. Requests that are too large or change the catalog are
+    /// refused.
+    pub async fn call(&self, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+        request.validate(self.state.config.value_max)?;
+        self.state.barrier.pass(&self.state.catalog, deadline).await?;
+        if request.op.is_write() {
+            plan::refuse_system(&request.namespace)?;
+        }
+        if self.state.config.site.tie_breaker {
+            tie_breaker::redirect(&self.state, request)?;
+        }
+        if request.options.with_deferred {
+            return Box::pin(outbox::read(&self.state, request, deadline)).await;
+        }
+        if request.options.holds_state || request.options.held_state.is_some() {
+            return Box::pin(crate::serve::held_states::read(&self.state, request, deadline)).await;
+        }
+        dispatch::run(&self.state, request, deadline).await
+    }
+
+    /// Like [`Router::call`] for a write that allows a deferral. `user` is its client, whose permissions the replay checks again.
+    ///
+    /// # Errors
+    /// Those of [`Router::call`], and [`Error::Unsupported`] for a write that can never be deferred.
+    pub async fn call_or_defer(&self, user: &Who, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+        self.state.barrier.pass(&self.state.catalog, deadline).await?;
+        outbox::write(&self.state, user, request, self.call(request, deadline), deadline).await
+    }
+
+    /// Lists or dismisses deferred writes. The caller checks the permissions.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or the write to dismiss still waits.
+    pub async fn outbox(&self, name: &NamespaceName, request: OutboxRequest) -> Result<OutboxPage, Error> {
+        outbox::answer(&self.state, name, request).await
+    }
+
+    /// Returns the outboxes that have writes, or would get some without a quorum.
+    #[must_use]
+    pub fn outboxes(&self) -> Vec<OutboxStatus> {
+        outbox::statuses(&self.state)
+    }
+
+    /// Executes a request of an administrator, and logs who has made a change. The request must have passed the
+    /// [gate](Router::gate).
+    ///
+    /// The answer to a change comes when the catalog contains it, and the replicas follow. The
+    /// answer to a deletion comes when the namespace can accept no more writes. Each change is
+    /// executed at most once, even if it had to be repeated.
+    ///
+    /// # Errors
+    /// [`Error::NoQuorum`] of the system namespace, [`Error::Changing`] during another change of
+    /// the namespace, [`Error::OutcomeUnknown`] if the change may still take effect after the
+    /// deadline, and refusals.
+    pub async fn admin(&self, requester: &Requester, admin: Admin, deadline: Instant) -> Result<Response, Error> {
+        self.admin_with(requester, admin, &RequestOptions::default(), deadline).await
+    }
+
+    /// Like [`Router::admin`], with the options of the request.
+    ///
+    /// # Errors
+    /// Those of [`Router::admin`].
+    pub async fn admin_with(
+        &self,
+        requester: &Requester,
+        admin: Admin,
+        options: &RequestOptions,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        let state = &self.state;
+        if !matches!(admin, Admin::SetLevel { .. }) {
+            state.barrier.pass(&state.catalog, deadline).await?;
+        }
+        let id = options.namespace_id;
+        let is_local = options.freshness == Freshness::IfPossible && !admin.is_write();
+        let refresh = async || if is_local { Ok(()) } else { state.catalog.refresh(deadline).await };
+        match &admin {
+            Admin::ListNamespaces => {
+                refresh().await?;
+                Ok(Response::Namespaces(self.namespaces()))
+            }
+            Admin::ShowSwitch { name } => {
+                refresh().await?;
+                switch_status::show_switch(state, name)
+            }
+            Admin::ListLateHolders { name } => {
+                refresh().await?;
+                switch_status::list_late_holders(state, name)
+            }
+            Admin::SwitchMode { name, to: Mode::Eventual, .. } => {
+                Box::pin(outbox::check_empty(state, name, deadline)).await?;
+                self.administer_catalog(requester, &admin, id, deadline).await
+            }
+            Admin::ListLate { name, limit } => switch_status::list_late(state, name, *limit),
+            Admin::ShowRights { name } => self.show_rights(requester, name.as_ref()).await,
+            Admin::ListUngranted { name } => {
+                self.gate().catch_up().await;
+                Ok(Response::Ungranted(self.gate().ungranted(name.as_ref())))
+            }
+            Admin::ListComparing { name } => Ok(Response::Clients(self.gate().comparing(name))),
+            Admin::NoteBackup { .. } => {
+                self.note_backup(requester, &admin);
+                Ok(Response::Done)
+            }
+            Admin::ShowBalance => {
+                let balance = driver::show(state, deadline).await?;
+                Ok(Response::Balance(balance.into()))
+            }
+            Admin::Snapshot(request) => {
+                let answer = Box::pin(snapshots::answer(self, requester, request, deadline)).await?;
+                Ok(Response::Snapshot(answer.into()))
+            }
+            Admin::Recovery(request) => Box::pin(recovery::answer(state, requester, request, deadline)).await,
+            Admin::Enrolment(request) => {
+                if !is_local {
+                    self.administer_catalog(requester, &admin, None, deadline).await?;
+                }
+                Ok(Response::Enrolments(self.keys().answer(request).into()))
+            }
+            Admin::Recount { name } => self.recount(name).await,
+            _ if is_local => {
+                let goal = plan::plan(&self.view(), &admin, state.clock.now_ms(), &[])?.goal;
+                administration::await_goal(state, goal, deadline).await
+            }
+            _ => self.administer_catalog(requester, &admin, id, deadline).await,
+        }
+    }
+
+    async fn show_rights(&self, requester: &Requester, name: Option<&NamespaceName>) -> Result<Response, Error> {
+        // Without a quorum, this is the table by which the node decides. A backup needs it, too.
+        self.gate().catch_up().await;
+        let view = self.view();
+
+        // Others must not learn which names exist.
+        if let Some(name) = name
+            && requester.rules_cluster()
+            && view.namespace(name).is_none()
+        {
+            return Err(Error::NamespaceNotFound { name: name.clone() });
+        }
+        Ok(Response::Rights(duet_gate::shown(&*view, requester, name)))
+    }
+
+    /// Writes a backup into the audit log. Like a login, this needs no quorum: a backup matters most when there is none.
+    fn note_backup(&self, requester: &Requester, admin: &Admin) {
+        let gate = self.gate();
+        let (action, detail) = duet_gate::describe(admin);
+        let event = || AuditEvent { detail, ..gate.event(requester, None, action) };
+        gate.note(requester, None, "ok", event);
+    }
+
+    /// Executes a request for which the catalog has a plan.
+    async fn administer_catalog(
+        &self,
+        requester: &Requester,
+        admin: &Admin,
+        id: Option<NamespaceId>,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        let changed = match administration::change(&self.state, requester, admin, id, deadline).await {
+            Ok(goal) => administration::await_goal(&self.state, goal, deadline).await,
+            Err(error) => Err(error),
+        };
+        match &changed {
+            _ if !admin.is_write() => {}
+            Ok(_) => tracing::info!(by = %requester, change = ?admin, "an administrator has changed the cluster"),
+            Err(error) => {
+                tracing::info!(by = %requester, change = ?admin, %error, "a change of the cluster was not confirmed");
+            }
+        }
+        changed
+    }
+
+    /// Returns the first of `count` consecutive numbers. Each number is given out only once, and is
+    /// higher than all numbers that any node gave out before the call.
+    ///
+    /// # Errors
+    /// [`Error::NoQuorum`] of the system namespace, or a count that is zero or above [`limits::TIMESTAMPS`].
+    pub async fn timestamps(&self, count: u32, deadline: Instant) -> Result<u64, Error> {
+        crate::serve::timestamps::take(&self.state, count, deadline).await
+    }
+
+    /// Returns the term of Raft in a strong epoch of a namespace, if this node has a replica.
+    #[must_use]
+    pub fn term(&self, namespace: NamespaceId, epoch: Epoch) -> Option<u64> {
+        self.state.strong.leader(namespace, epoch).map(|(_, term)| term)
+    }
+
+    /// Returns `false` if this node has a strong replica of a namespace that has no contact with a leader. Its watches
+    /// may then miss changes.
+    #[must_use]
+    pub fn in_contact(&self, name: &NamespaceName) -> bool {
+        self.state
+            .view()
+            .namespace(name)
+            .is_none_or(|entry| crate::serve::watch::has_contact(&self.state, &entry.record))
+    }
+
+    async fn recount(&self, name: &NamespaceName) -> Result<Response, Error> {
+        let id = self.view().id(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?;
+        Ok(Response::Recount(Box::new(storage::long_read(&self.state, id, move |strong| strong.recount(id)).await?)))
+    }
+
+    /// Returns the disk space of a namespace on this node, or that of all namespaces with a quota.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub async fn storage(&self, only: Option<&NamespaceName>) -> Result<Vec<Storage>, Error> {
+        storage::list(&self.state, &self.view(), only).await
+    }
+
+    /// Returns the last known disk space of the namespaces with a quota for it, without waiting for the disk.
+    #[must_use]
+    pub fn last_storage(&self) -> Vec<Storage> {
+        storage::last_known(&self.state)
+    }
+
+    /// Returns the number of listed conflicts of each namespace that this node serves.
+    #[must_use]
+    pub fn conflict_counts(&self) -> Vec<(NamespaceName, u64)> {
+        let view = self.view();
+        let served = view.namespaces.iter().filter(|(_, entry)| {
+            entry.record.id != NamespaceId::SYSTEM && dispatch::serves(&self.state, &entry.record)
+        });
+        served.map(|(name, entry)| (name.clone(), self.state.requests.conflicts.count(entry.record.id))).collect()
+    }
+
+    /// Returns the namespaces that serve no clients because of a restore, each with the reason.
+    #[must_use]
+    pub fn held_back(&self) -> Vec<(NamespaceName, String)> {
+        snapshots::held_back(&self.view())
+    }
+
+    /// Returns the namespaces that should have more members than they have, each with that number.
+    #[must_use]
+    pub fn wanted_members(&self) -> Vec<(NamespaceName, u32)> {
+        let view = self.view();
+        let lacking = view.namespaces.iter().filter_map(|(name, Entry { record, .. })| {
+            let wanted = record.wanted_members(view.settings_of(record.id).automatic);
+            (wanted > record.members.len()).then(|| (name.clone(), wanted as u32))
+        });
+        lacking.collect()
+    }
+
+    /// Returns the invitations and the enrolled keys.
+    #[must_use]
+    pub fn keys(&self) -> KeyRegistry<'_> {
+        KeyRegistry { router: &self.state }
+    }
+
+    /// Returns the gate, which decides the requests of clients by this router's view.
+    #[must_use]
+    pub fn gate(&self) -> &Arc<Gate> {
+        self.state.gate()
+    }
+
+    /// Returns the use of a namespace on this node, or that of all namespaces with a policy.
+    #[must_use]
+    pub fn usage(&self, only: Option<&NamespaceName>) -> Vec<Usage> {
+        let view = self.view();
+        let gate = self.gate();
+        let ids = match only {
+            Some(name) => Vec::from_iter(view.id(name)),
+            None => view.by_id.keys().copied().filter(|id| view.settings_of(*id).is_metered()).collect(),
+        };
+        let usage = |(name, record): (&NamespaceName, &NamespaceRecord)| Usage {
+            namespace: name.clone(),
+            terms: view.namespace_policy(record.id),
+            amount: (dispatch::serves(&self.state, record) && record.holds(self.state.config.me))
+                .then(|| reservations::amount(&self.state, record.id)),
+            watches: gate.watches(name),
+            unrecorded: gate.fails_to_record(name),
+        };
+        ids.into_iter().filter_map(|id| view.by_id(id)).map(usage).collect()
+    }
+
+    /// Returns the feature level that every peer must support: the cluster's, or the next one while
+    /// it is being raised.
+    #[must_use]
+    pub fn required_level(&self) -> watch::Receiver<Level> {
+        self.state.registration.required_level()
+    }
+
+    /// Returns the cluster's feature level and the builds of the nodes, as far as this node knows.
+    #[must_use]
+    pub fn upgrade(&self) -> UpgradeInfo {
+        plan::level::info(&self.view())
+    }
+
+    /// Returns the nodes and namespaces that this node knows. Before it has the catalog, these are
+    /// the founders.
+    #[must_use]
+    pub fn topology(&self) -> Topology {
+        let config = &self.state.config;
+        let view = self.view();
+        let mut nodes = view.node_infos();
+        if nodes.is_empty() {
+            let info = |f: &Founder| NodeInfo { id: f.id, address: f.address.clone(), boot: Boot::default() };
+            nodes = config.founders.iter().map(info).collect();
+        }
+        Topology {
+            cluster: config.cluster.clone(),
+            me: config.me,
+            nodes,
+            namespaces: self.namespaces(),
+            // Clients keep the highest version, and lost nodes may have a longer log.
+            version: view.generation.as_ref().map_or(0, |generation| u64::from(generation.record.number) << 40)
+                + view.version,
+        }
+    }
+
+    /// Returns the status of each local replica, with the phase from the catalog. After a switch,
+    /// the old replica may exist for a while beside the new one. Only the new one is listed.
+    pub async fn status(&self) -> Vec<NamespaceStatus> {
+        let mut statuses = self.state.strong.statuses().await;
+        statuses.extend(self.state.eventual.statuses().await);
+        statuses.sort_by_key(|status| (status.id, Reverse(status.epoch)));
+        statuses.dedup_by_key(|status| status.id);
+        let view = self.view();
+        for status in &mut statuses {
+            if let Some((name, record)) = view.by_id(status.id) {
+                status.name = name.clone();
+                status.phase = phase(record);
+            }
+        }
+        statuses
+    }
+
+    /// Returns the counters since the start.
+    #[must_use]
+    pub fn metrics(&self) -> Metrics {
+        Metrics {
+            last_snapshot_ms: self.view().last_snapshot.as_ref().map(|entry| *entry.record),
+            ..self.state.metrics.read()
+        }
+    }
+
+    /// Returns the catalog as this node knows it.
+    #[must_use]
+    pub fn view(&self) -> Arc<View> {
+        self.state.view()
+    }
+
+    /// Returns whether the catalog contains this start of the node, and the node has opened its replicas. The system group had
+    /// a quorum for that.
+    #[must_use]
+    pub fn ready(&self) -> bool {
+        self.state.registration.is_registered() && self.state.barrier.is_open()
+    }
+
+    /// Returns the reason and the remedy, if the cluster's feature level keeps this node from serving.
+    #[must_use]
+    pub fn level_obstacle(&self) -> Option<String> {
+        upgrade::barrier::obstacle(&self.view())
+    }
+
+    /// Waits until the catalog contains this start of the node.
+    pub async fn registered(&self) {
+        self.state.registration.registered().await;
+    }
+
+    /// Records on the disk that it has gone back in time, so that no further start uses it. Returns
+    /// the reason for the operator.
+    pub async fn refuse_disk(&self) -> Error {
+        let me = self.state.config.me;
+        let why = format!(
+            "the disk lacks data that node {me} had stored before, on which the other nodes rely. It was restored from an \
+             earlier copy of its disk, or it has lost writes that it had confirmed. Replace the node (duet node replace {me}), \
+             and start it with the new id and an empty data directory"
+        );
+        crate::cluster::system_group::refuse(&self.state, why).await
+    }
+
+    /// Records on the disk that the cluster has continued without this node. Returns the reason for the operator.
+    pub async fn refuse_lost(&self) -> Error {
+        let why = "this node was declared lost, and the cluster has continued without it. \
+                   To list the writes that only this disk has: duetd --dump | duet recover --compare -. \
+                   To use the machine again, add it as a new node";
+        crate::cluster::system_group::refuse(&self.state, why.into()).await
+    }
+
+    /// Returns a function that tells whether the catalog has a start of a node that the disk of a process lacks. It does
+    /// not keep the router alive.
+    pub fn superseded_starts(&self) -> impl Fn(NodeId, DiskId, Process) -> bool + Send + Sync + 'static {
+        let state = Arc::downgrade(&self.state);
+        move |node, disk, process| {
+            let Some(state) = state.upgrade() else { return false };
+            planted_bug!(state, SupersededStartsSpeak, return false);
+            plan::level::is_superseded(&state.view(), node, disk, process)
+        }
+    }
+
+    /// Returns whether this process has to end because another one with the identity of this node
+    /// is running. The catalog contains the start of the other one, or of neither.
+    #[must_use]
+    pub fn must_yield(&self) -> bool {
+        planted_bug!(self.state, CopiesRun, return false);
+        !self.state.registration.is_registered()
+    }
+
+    fn namespaces(&self) -> Vec<NamespaceInfo> {
+        let groups = self.state.strong.groups();
+        let leaders: BTreeMap<_, _> =
+            groups.into_iter().filter_map(|group| Some((group.id.namespace, group.leader?))).collect();
+        let view = self.view();
+        let info = |(name, entry): (&NamespaceName, &Entry<NamespaceRecord>)| {
+            namespace_info(name, &entry.record, leaders.get(&entry.record.id).copied())
+        };
+        view.namespaces.iter().map(info).collect()
+    }
+}

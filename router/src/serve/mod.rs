@@ -1,0 +1,17 @@
+pub(crate) mod conflicts;
+pub(crate) mod dispatch;
+pub(crate) mod epoch_check;
+pub(crate) mod freshness;
+pub(crate) mod held_states;
+pub(crate) mod lost_writes;
+pub(crate) mod new_members;
+pub(crate) mod outbox;
+pub(crate) mod past;
+pub(crate) mod read_quorum;
+pub(crate) mod reservations;
+pub(crate) mod sessions;
+pub(crate) mod storage;
+pub(crate) mod store_wait;
+pub(crate) mod throttling;
+pub(crate) mod timestamps;
+pub(crate) mod watch;

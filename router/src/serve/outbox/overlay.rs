@@ -1,0 +1,263 @@
+//! The values that this node shows: those of its replica, with the waiting writes above the replica's mark on top.
+//!
+//! Each entry leaves an [`Effect`] for each of its targets, which includes the earlier ones. So a read needs two rows, however many wait:
+//!
+//! ```text
+//!   number     5        6        7        8           mark 6, and the replica has 10
+//!   write      +2       +1       −3       −2
+//!   sum        0 → 2    2 → 3    3 → 0    0 → −2      10 + (−2 − 3) = 5
+//! ```
+
+use bytes::Bytes;
+use duet_proto::{
+    Action, ActionResult, Answer, Condition, Consistency, DataRequest, Element, Entry, EpochId, Error, KeyRange,
+    Meta, Mode, NamespaceId, Op, Outcome, Stamp, Test, TypedAction,
+    deferred::Mark,
+    number, receipt,
+    row::{self, Writer},
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::Outbox;
+use crate::{serve::dispatch, state::RouterState};
+
+/// The subject of a condition or a change.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Target {
+    Key(Bytes),
+    Element(Element),
+    /// The id of an addition.
+    Receipt(Element, Bytes),
+}
+
+impl Target {
+    /// Returns the targets whose value a change may alter.
+    pub(super) fn of_change(change: &Action) -> Vec<Target> {
+        match change {
+            Action::Put { key, .. } => vec![Target::Key(key.clone())],
+            Action::Delete { range, .. } => vec![Target::Key(range.start.clone())],
+            Action::Typed(
+                TypedAction::Add(element, _) | TypedAction::Put(element, _) | TypedAction::Remove(element),
+            ) => {
+                vec![Target::Element(element.clone())]
+            }
+            Action::Typed(TypedAction::AddOnce { element, id, .. }) => {
+                vec![Target::Element(element.clone()), Target::Receipt(element.clone(), id.clone())]
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    pub(super) fn of_condition(Condition { range, test }: &Condition) -> Target {
+        let key = range.start.clone();
+        match test {
+            Test::Element(kind, name, _) => Target::Element(Element { key, kind: *kind, name: name.clone() }),
+            _ => Target::Key(key),
+        }
+    }
+
+    fn of_read(read: &Action) -> Option<Target> {
+        match read {
+            Action::Read { range, .. } => range.only_key().cloned().map(Target::Key),
+            Action::Typed(TypedAction::Get(element)) => Some(Target::Element(element.clone())),
+            _ => None,
+        }
+    }
+
+    /// Returns the action that reads it.
+    pub(super) fn read(&self, keys_only: bool) -> Action {
+        match self.clone() {
+            Target::Key(key) => Action::Read { range: KeyRange::key(key), limit: 1, keys_only },
+            Target::Element(element) => Action::Typed(TypedAction::Get(element)),
+            Target::Receipt(element, id) => Action::Typed(TypedAction::Receipt(element, id)),
+        }
+    }
+
+    /// Returns bytes that no other target has.
+    pub(super) fn bytes(&self) -> Bytes {
+        match self {
+            Target::Key(key) => key.clone(),
+            Target::Element(element) => row::element_prefix(element),
+            Target::Receipt(element, id) => receipt::key(element, id, Writer::default()),
+        }
+    }
+}
+
+/// The effect of an entry on a target, together with the earlier entries.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Effect {
+    /// The sum of the additions before the entry, and with it.
+    before: i128,
+    after: i128,
+    /// The number of the last entry that has replaced the value, or 0.
+    replaced_by: u64,
+    /// The value after the entry, if one has replaced it.
+    pub(super) value: Option<Bytes>,
+    /// The end of that value, if it has a TTL. It is the greatest time if the TTL counts from the replay.
+    pub(super) ends_ms: Option<u64>,
+}
+
+impl Effect {
+    /// Returns the effect of a next entry, before its first change.
+    pub(super) fn next(&self) -> Effect {
+        Effect { before: self.after, ..self.clone() }
+    }
+
+    pub(super) fn replace(&mut self, number: u64, value: Option<Bytes>) {
+        self.replaced_by = number;
+        self.value = value;
+        self.ends_ms = None;
+    }
+
+    pub(super) fn add(&mut self, amount: i64) {
+        self.after = self.after.wrapping_add(amount.into());
+        if self.replaced_by > 0 {
+            self.value = plus(self.value.take(), amount.into());
+        }
+    }
+}
+
+/// Adds to a number. Another value stays, because the addition will be refused.
+fn plus(value: Option<Bytes>, amount: i128) -> Option<Bytes> {
+    match value.as_ref().map_or(Some(0), |value| number(value)) {
+        Some(number) => Some(number.saturating_add(amount).to_string().into()),
+        None => value,
+    }
+}
+
+/// A target as this node shows it.
+#[derive(Clone, Debug)]
+pub(super) struct Shown {
+    pub(super) value: Option<Bytes>,
+    /// The version of the replica's value, if it has one.
+    pub(super) stamp: Option<Stamp>,
+    /// The last effect, if waiting entries change the target.
+    pub(super) effect: Option<Effect>,
+    /// Whether the value has a TTL, or has ended by one that a waiting entry has given it.
+    pub(super) has_ttl: bool,
+}
+
+/// The answer of the replica to some reads, and their targets with the waiting writes.
+pub(super) struct Reading {
+    pub(super) answer: Answer,
+    pub(super) shown: Vec<Shown>,
+}
+
+/// Reads targets. The reads take the place of the operation in `request`.
+pub(super) async fn show(
+    router: &RouterState,
+    outbox: &Outbox,
+    namespace: NamespaceId,
+    request: &DataRequest,
+    reads: Vec<(Target, Action)>,
+    deadline: Instant,
+) -> Result<Reading, Error> {
+    let me = router.config.me;
+    // An entry is deleted only after the replica has it, so the outbox is read first.
+    let store = router.strong.store().snapshot();
+    let (targets, mut actions): (Vec<_>, Vec<_>) = reads.into_iter().unzip();
+    actions.push(Action::get(Mark::key(namespace, me)));
+    let mut local = local_read(request, Op::Batch { actions });
+    local.options.namespace_id.get_or_insert(namespace);
+
+    let mut answer = dispatch::run(router, &local, deadline).await?;
+    let Outcome::Batch(batch) = &mut answer.outcome else {
+        return Err(Error::Internal { node: me, why: "a batch has another answer".into() });
+    };
+    let mark = Mark::of(batch.results.pop().as_ref().and_then(first).map(|entry| &entry.value))?.number;
+    let id = EpochId { namespace, epoch: answer.meta.epoch };
+
+    let mut shown = Vec::with_capacity(targets.len());
+    for (target, result) in targets.iter().zip(&batch.results) {
+        let stamp = first(result).map(|entry| entry.stamp);
+        let value = first(result).map(|entry| entry.value.clone());
+        shown.push(match outbox.rows.effects(&*store, id, target, mark).map_err(|error| error.at(me))? {
+            None => Shown { value, stamp, effect: None, has_ttl: has_ttl(result) },
+            Some([_, last]) if last.replaced_by > mark => {
+                let has_ended = last.ends_ms.zip(router.clock.passed_ms()).is_some_and(|(end, now)| end <= now);
+                let value = last.value.clone().filter(|_| !has_ended);
+                Shown { value, stamp, has_ttl: last.ends_ms.is_some(), effect: Some(last) }
+            }
+            Some([first, last]) => {
+                let value = plus(value, last.after.wrapping_sub(first.before));
+                Shown { value, stamp, effect: Some(last), has_ttl: false }
+            }
+        });
+    }
+    Ok(Reading { answer, shown })
+}
+
+fn local_read(request: &DataRequest, op: Op) -> DataRequest {
+    DataRequest {
+        namespace: request.namespace.clone(),
+        op,
+        attempt: None,
+        tokens: request.tokens.clone(),
+        consistency: Consistency::Local,
+        options: request.options.clone(),
+        ..*request
+    }
+}
+
+fn first(result: &ActionResult) -> Option<&Entry> {
+    if let ActionResult::Read { entries, .. } = result { entries.first() } else { None }
+}
+
+fn has_ttl(result: &ActionResult) -> bool {
+    matches!(result, ActionResult::Read { attributes, .. } if attributes.iter().any(|(_, known)| known.expiry.is_some()))
+}
+
+/// Answers a read that asks for the waiting writes.
+pub(crate) async fn read(router: &RouterState, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+    let reads = reads_of(&request.op).ok_or_else(|| Error::Unsupported {
+        mode: Mode::Strong,
+        why: "only single keys and elements can be read with the deferred writes".into(),
+    })?;
+    let name = &request.namespace;
+    let strong =
+        router.view().namespace(name).filter(|entry| entry.record.mode == Mode::Strong).map(|entry| entry.record.id);
+    let Some((outbox, id)) = router.outboxes.get(name).zip(strong) else {
+        return dispatch::run(router, &local_read(request, request.op.clone()), deadline).await;
+    };
+
+    let Reading { answer: Answer { outcome, meta }, shown } =
+        show(router, &outbox, id, request, reads.clone(), deadline).await?;
+    Ok(answer_with(&request.op, outcome, meta, reads.into_iter().map(|(target, _)| target).zip(shown)))
+}
+
+fn reads_of(op: &Op) -> Option<Vec<(Target, Action)>> {
+    match op {
+        Op::Get { key } => Some(vec![(Target::Key(key.clone()), Action::get(key.clone()))]),
+        Op::Batch { actions } => actions.iter().map(|read| Some((Target::of_read(read)?, read.clone()))).collect(),
+        _ => None,
+    }
+}
+
+/// Puts the shown values into the answer of the replica. A changed value has no version yet.
+fn answer_with(
+    op: &Op,
+    mut outcome: Outcome,
+    meta: Meta,
+    mut shown: impl Iterator<Item = (Target, Shown)>,
+) -> Answer {
+    match (op, &mut outcome) {
+        (Op::Batch { .. }, Outcome::Batch(batch)) => {
+            let changed = batch.results.iter_mut().zip(shown).filter(|(_, (_, shown))| shown.effect.is_some());
+            for (result, (target, shown)) in changed {
+                let key = match target {
+                    Target::Key(key) => key,
+                    Target::Element(element) | Target::Receipt(element, _) => element.name,
+                };
+                let entries = Vec::from_iter(shown.value.map(|value| Entry { key, stamp: Stamp::default(), value }));
+                *result = ActionResult::Read { entries, attributes: Vec::new(), more: false, total: None };
+            }
+        }
+        _ => {
+            outcome = Outcome::Value(shown.next().and_then(|(_, shown)| {
+                Some((shown.stamp.filter(|_| shown.effect.is_none()).unwrap_or_default(), shown.value?))
+            }));
+        }
+    }
+    Answer { outcome, meta }
+}

@@ -1,0 +1,240 @@
+//! The disk space of the namespaces on this node, its quota, and other reads that take long.
+//!
+//! The engines count only present values. Everything else is measured when a quota or an operator needs it, on another
+//! thread than those that serve requests.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use duet_engine_strong::Handle as Strong;
+use duet_proto::{
+    DataRequest, Error, Hidden, Mode, NamespaceId, NamespaceName, Op, QuotaLimit, Storage, planted_bug,
+};
+use duet_store::{StoreError, disk_space, only_deletes};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{RwLock, Semaphore},
+    time::Instant,
+};
+
+use super::{dispatch, reservations};
+use crate::{
+    catalog::{NamespaceRecord, View},
+    state::RouterState,
+};
+
+/// Long reads of one namespace that run at the same time.
+const LONG_READS: usize = 2;
+/// A measurement is valid for this time, or for [`VALID_FACTOR`] times its own duration if that is longer.
+const VALID: Duration = Duration::from_millis(500);
+const VALID_FACTOR: u32 = 30;
+/// The space of a change beside its key and value, roughly, in bytes.
+const ROW_BYTES: u64 = 100;
+/// The shortest time between two compactions of a namespace at its quota, and the bytes for each second more.
+const RECLAIM_PAUSE: Duration = Duration::from_secs(10);
+const RECLAIM_RATE: u64 = 10 << 20;
+
+/// The meters of the namespaces that have needed one.
+#[derive(Debug, Default)]
+pub(crate) struct Meters(Mutex<BTreeMap<NamespaceId, Arc<Meter>>>);
+
+/// The measurements of one namespace.
+#[derive(Debug)]
+pub(crate) struct Meter {
+    long_reads: Arc<Semaphore>,
+    /// Held by all writes under a quota of keys or bytes; see `reservations.rs`.
+    pub(crate) writes: Arc<RwLock<()>>,
+    space: Cached<u64>,
+    /// The bytes that this node has admitted since it measured `space`.
+    admitted: AtomicU64,
+    reclaimed: Mutex<Option<Instant>>,
+    hidden: Cached<Hidden>,
+    /// Whether writes with a receipt or a mark have passed since `hidden` was measured for a refusal.
+    pub(crate) has_new_receipts: AtomicBool,
+}
+
+/// The result of a measurement, and the end of its validity.
+#[derive(Debug, Default)]
+struct Cached<T> {
+    last: Mutex<Option<(T, Instant)>>,
+    measuring: tokio::sync::Mutex<()>,
+}
+
+impl Meters {
+    pub(crate) fn of(&self, id: NamespaceId) -> Arc<Meter> {
+        let new = || {
+            let (writes, space, admitted, reclaimed, hidden) = Default::default();
+            Arc::new(Meter {
+                long_reads: Semaphore::new(LONG_READS).into(),
+                writes,
+                space,
+                admitted,
+                reclaimed,
+                hidden,
+                has_new_receipts: AtomicBool::new(false),
+            })
+        };
+        self.0.lock().entry(id).or_insert_with(new).clone()
+    }
+
+    pub(crate) fn forget(&self, id: NamespaceId) {
+        self.0.lock().remove(&id);
+    }
+}
+
+impl<T: Copy> Cached<T> {
+    /// Returns the last result if it `suffices`, and is valid or about to be renewed. Otherwise measures again.
+    async fn get(
+        &self,
+        suffices: impl Fn(T) -> bool,
+        measure: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let last = || self.last.lock().filter(|(value, _)| suffices(*value));
+        let is_valid = |(_, until): &(T, Instant)| Instant::now() < *until;
+        if let Some((value, _)) = last().filter(|last| is_valid(last) || self.measuring.try_lock().is_err()) {
+            return Ok(value);
+        }
+        let _measuring = self.measuring.lock().await;
+        let began = Instant::now();
+        if let Some((value, _)) = last().filter(is_valid) {
+            return Ok(value);
+        }
+        let value = measure.await?;
+        *self.last.lock() = Some((value, Instant::now() + VALID.max(began.elapsed() * VALID_FACTOR)));
+        Ok(value)
+    }
+}
+
+/// Runs a read whose work grows with the namespace. It delays only other such reads of the same namespace.
+pub(crate) async fn long_read<T: Send + 'static>(
+    router: &RouterState,
+    id: NamespaceId,
+    read: impl FnOnce(&Strong) -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, Error> {
+    let turn = router.requests.meters.of(id).long_reads.clone().acquire_owned().await;
+    // The turn lasts as long as the read, also if its client leaves.
+    off_thread(router, move |strong| read(strong).inspect(|_| drop(turn))).await
+}
+
+/// Runs long work beside the threads that serve requests, except in a simulation.
+pub(crate) async fn off_thread<T: Send + 'static>(
+    router: &RouterState,
+    read: impl FnOnce(&Strong) -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, Error> {
+    let strong = router.strong.clone();
+    let node = router.config.me;
+    if !strong.store().reads_block() {
+        return read(&strong).map_err(|error| error.at(node));
+    }
+    let done = tokio::task::spawn_blocking(move || read(&strong)).await;
+    done.map_err(|error| Error::Internal { node, why: error.to_string() })?.map_err(|error| error.at(node))
+}
+
+/// Refuses a write if the namespace has reached its quota of disk space.
+pub(crate) async fn check_disk_quota(
+    router: &RouterState,
+    record: &NamespaceRecord,
+    limit: u64,
+    request: &DataRequest,
+    deadline: Instant,
+) -> Result<(), Error> {
+    let op = &request.op;
+    let live = reservations::amount(router, record.id);
+    let mut used = disk_space(router, record.id, limit).await?;
+    planted_bug!(router, HistoryNotCounted, used = live.bytes.unwrap_or_default());
+    let most = match record.mode {
+        _ if !only_deletes(op) => limit,
+        // While a member is away, even the delete of a missing key leaves a tombstone.
+        Mode::Eventual if !matches!(op, Op::Lease { .. }) => {
+            limit.saturating_add(live.bytes.unwrap_or(used) + live.keys * ROW_BYTES).saturating_mul(4)
+        }
+        _ => u64::MAX,
+    };
+    if used >= most && !reservations::is_retry(router, record, request, deadline).await? {
+        return Err(Error::QuotaExceeded { namespace: request.namespace.clone(), quota: QuotaLimit::Disk(limit) });
+    }
+    router.requests.meters.of(record.id).admitted.fetch_add(op.written_bytes() as u64 + ROW_BYTES, Relaxed);
+    Ok(())
+}
+
+/// Returns the disk space of a namespace. It is measured early if the writes since the last time may have reached the
+/// limit.
+async fn disk_space(router: &RouterState, id: NamespaceId, limit: u64) -> Result<u64, Error> {
+    let meter = router.requests.meters.of(id);
+    let suffices = |used: u64| used >= limit || meter.admitted.load(Relaxed) < (limit - used).max(limit / 16);
+    let measure = async {
+        let admitted = meter.admitted.load(Relaxed);
+        let space = off_thread(router, move |strong| disk_space::measure(&**strong.store(), id)).await?;
+        meter.admitted.fetch_sub(admitted, Relaxed);
+        // Replaced rows must not keep a namespace at its quota.
+        let mut reclaimed = meter.reclaimed.lock();
+        let pause = RECLAIM_PAUSE + Duration::from_secs(space.bytes / RECLAIM_RATE);
+        if space.is_estimate && space.bytes >= limit && reclaimed.is_none_or(|at| at.elapsed() >= pause) {
+            *reclaimed = Some(Instant::now());
+            router.strong.store().reclaim_ranges(&disk_space::ranges(id));
+        }
+        Ok(space.bytes)
+    };
+    meter.space.get(suffices, measure).await
+}
+
+/// Returns the last measurements of the namespaces with a quota of space, and renews them in the background.
+pub(crate) fn last_known(router: &Arc<RouterState>) -> Vec<Storage> {
+    let view = router.view();
+    let last = view.namespaces.iter().filter_map(|(name, entry)| {
+        let id = entry.record.id;
+        let state = router.clone();
+        let limit = view.settings_of(id).max_disk.filter(|_| dispatch::serves(router, &entry.record))?;
+        tokio::spawn(async move { disk_space(&state, id, limit).await });
+        let disk = router.requests.meters.of(id).space.last.lock().map(|(used, _)| used);
+        Some(Storage { namespace: name.clone(), quota: Some(limit), disk, hidden: Hidden::default() })
+    });
+    last.collect()
+}
+
+/// Returns the rows that the quotas of keys and bytes leave out. A strong namespace sweeps them at once.
+pub(crate) async fn hidden(
+    router: &RouterState,
+    record: &NamespaceRecord,
+    is_outdated: bool,
+) -> Result<Hidden, Error> {
+    let id = record.id;
+    router
+        .requests
+        .meters
+        .of(id)
+        .hidden
+        .get(|_| !is_outdated, off_thread(router, move |strong| strong.hidden(id)))
+        .await
+}
+
+/// Returns the space of one namespace, or of all with a quota of space.
+pub(crate) async fn list(
+    router: &RouterState,
+    view: &View,
+    only: Option<&NamespaceName>,
+) -> Result<Vec<Storage>, Error> {
+    let mut all = Vec::new();
+    for (name, entry) in &view.namespaces {
+        let record = &entry.record;
+        let quota = view.settings_of(entry.record.id).max_disk;
+        if only.map_or(!view.settings_of(record.id).is_metered(), |only| only != name) {
+            continue;
+        }
+        let mut storage = Storage { namespace: name.clone(), quota, disk: None, hidden: Hidden::default() };
+        if dispatch::serves(router, record) {
+            storage.hidden = hidden(router, record, false).await?;
+            if only.is_some() || quota.is_some() {
+                storage.disk = Some(disk_space(router, record.id, quota.unwrap_or(u64::MAX)).await?);
+            }
+        }
+        all.push(storage);
+    }
+    Ok(all)
+}
