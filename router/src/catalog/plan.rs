@@ -434,6 +434,9 @@ fn checked_members(view: &View, members: &[NodeId]) -> Result<Vec<NodeId>, Error
     if distinct.is_empty() || distinct.len() < members.len() {
         return Err(invalid("list at least one member, and each member only once".into()));
     }
+    if let Some(node) = view.starting_founders().find(|node| distinct.contains(node)) {
+        return Err(changing(&NamespaceName::system(), &format!("the founder {node} has not started yet; start it")));
+    }
     match distinct
         .iter()
         .find(|node| !view.is_active(**node) || view.placement_of(**node).phase == NodePhase::Leaving)

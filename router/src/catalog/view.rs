@@ -237,6 +237,12 @@ impl View {
         stored.or_else(|| self.old_settings.joined.get(&id)).unwrap_or(&DEFAULT)
     }
 
+    /// Returns the founders that have not registered their first start yet.
+    pub(crate) fn starting_founders(&self) -> impl Iterator<Item = NodeId> {
+        let members = self.namespace(&NamespaceName::system()).map_or(&[][..], |entry| &entry.record.members);
+        members.iter().copied().filter(|node| !self.nodes.contains_key(node))
+    }
+
     /// Returns the time of the last change of a namespace's settings, if they have one record.
     #[must_use]
     pub fn settings_changed_ms(&self, id: NamespaceId) -> Option<u64> {

@@ -66,8 +66,14 @@ fn membership(router: &RouterState, view: &View, group: &GroupInfo) -> Membershi
     // Founders without an entry are about to register themselves.
     let started =
         BTreeSet::from_iter(all.filter(|node| view.nodes.get(node).is_none_or(|entry| entry.record.boot > Boot(0))));
-    let voters =
+    let mut voters =
         choose_voters(&monitor::nodes(router, view), &group.voters, router.config.me, &monitor::away(router, view));
+
+    // They keep their votes. Otherwise the first founder would be the only voter for a moment, and its failure would stop the
+    // cluster. A removal cannot count on them: its check of the majority knows only nodes with an entry.
+    if leaving(view).is_none() {
+        voters.extend(view.starting_founders().filter(|node| group.voters.contains(node)));
+    }
     Membership { learners: &started - &voters, voters, term: Some(group.term) }
 }
 

@@ -17,8 +17,7 @@ pub(super) fn choose_members(view: &View, replicas: Option<u32>, away: &[NodeId]
     let mut nodes = Vec::from_iter(view.started().map(|node| (node, view.placement_of(node))));
     // A node and its successor count as one.
     nodes.retain(|(node, placement)| placement.phase != NodePhase::Leaving && view.successor(*node).is_none());
-    let founders = view.namespace(&NamespaceName::system()).map_or(&[][..], |entry| &entry.record.members);
-    let starting = founders.iter().filter(|node| !view.nodes.contains_key(*node)).count();
+    let starting = view.starting_founders().count();
     let wanted = replicas.map_or(limits::DEFAULT_MEMBERS.min(nodes.len() + starting), |n| n as usize);
     check(Resource::Members, wanted, limits::MEMBERS)?;
     if wanted == 0 {

@@ -68,6 +68,10 @@ impl Store {
         loop {
             let plan = plan(&self.view(), admin, 0, &[])?;
             assert!(self.commit(&plan), "the view is fresh");
+            // The catalog's leader takes the second step of a removal.
+            if let Goal::Removed(node) = plan.goal {
+                assert!(self.commit(&nodes::remove(&self.view(), node)?));
+            }
             if plan.goal != Goal::Again {
                 return Ok(plan.goal);
             }
@@ -439,7 +443,7 @@ fn a_name_does_not_use_revisions_again() {
     store.admin(&set_history("a")).unwrap();
     store.admin(&Admin::DeleteNamespace { name: name("a").unwrap() }).unwrap();
     drop_on(&mut store, "a", &[1, 2]);
-    assert_eq!(reached(&store, "a"), 700 + 2 * REVISION_GAP);
+    assert_eq!(reached(&store, "a"), revision::above(700 + REVISION_GAP, 0), "its clients know times as revisions");
 }
 
 #[test]
@@ -533,6 +537,7 @@ fn starts_are_checked_against_the_catalog() {
 fn a_founder_that_was_lost_before_it_was_known_can_be_removed() {
     let mut store = Store::default();
     [1, 2].into_iter().for_each(|node| store.register(node, 1));
+    assert_eq!(store.admin(&create_on("a", None, &[1, 3])).unwrap_err().code(), "changing", "it may still come");
     store.admin(&Admin::RemoveNode { node: NodeId(3) }).unwrap();
     assert_eq!(store.record("_system").members, nodes(&[1, 2]));
     let late = register(&store.view(), NodeId(3), &started(3, 1, 0), &nodes(&[1, 2, 3]));
