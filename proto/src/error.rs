@@ -301,8 +301,7 @@ pub enum Error {
         /// The cause.
         why: String,
     },
-    /// The cluster's feature level is too low for the request. Nodes send this from protocol
-    /// version 2 on.
+    /// The cluster's feature level is too low for the request.
     #[error(
         "{what} need feature level {needs}, and the cluster is at level {has}: upgrade every node; duet upgrade shows which"
     )]

@@ -17,6 +17,9 @@ pub const PEER_VERSION: u32 = 4;
 pub const ALPN_CLIENT: &[u8] = b"duet-client/5";
 /// ALPN of connections between nodes.
 pub const ALPN_PEER: &[u8] = b"duet-peer/4";
+/// ALPN that all releases before 0.4.0 offer. A node accepts them only to name the reason for its refusal: after a failed
+/// handshake, these releases would blame the certificates.
+pub const ALPN_RETIRED: [&[u8]; 2] = [b"duet-client/1", b"duet-peer/1"];
 /// The length of the header before a body, in bytes.
 pub const HEADER: usize = 4;
 

@@ -11,7 +11,7 @@ use std::{
 
 use duet_proto::{
     enrolment::Fingerprint,
-    frame::{ALPN_CLIENT, ALPN_PEER},
+    frame::{ALPN_CLIENT, ALPN_PEER, ALPN_RETIRED},
     recovery::Generation,
 };
 use quinn::Connection;
@@ -302,7 +302,7 @@ impl Drop for Endpoint {
 
 /// Returns the configuration for incoming connections.
 fn server_config(tls: &Tls, limits: &Limits) -> Result<quinn::ServerConfig, TlsError> {
-    let mut server = tls.server(&[ALPN_PEER, ALPN_CLIENT])?;
+    let mut server = tls.server(&[[ALPN_PEER, ALPN_CLIENT], ALPN_RETIRED].concat())?;
     let mut tokens = quinn::ValidationTokenConfig::default();
     tokens.sent(0);
     server
@@ -407,6 +407,7 @@ async fn admit(shared: &Shared, connection: &Connection) -> Result<(), Refusal> 
             let accepted = shared.accepted.lock().clone();
             accepted.ok_or(Refusal::Stopping)?.try_send(client).map_err(|_| Refusal::TooMany)
         }
-        _ => Err(Refusal::WrongRole),
+        (ALPN_PEER, _) => Err(Refusal::WrongRole),
+        _ => Err(Refusal::Version),
     }
 }

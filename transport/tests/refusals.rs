@@ -41,7 +41,7 @@ async fn each_intruder_is_told_why() {
     let peer = || forge("duet://c1/node/2");
     let old = Some(world.forge("duet://c1/node/2", Validity { from: 1_000_000_000, until: 1_000_000_001 }));
     let garbage = framed(b"\xff\xff\xff\xff\xff\xff").to_vec();
-    let huge = u32::MAX.to_le_bytes().to_vec();
+    let huge = (1u32 << 30).to_le_bytes().to_vec();
     let no_lane = framed(&[9]).to_vec();
     let huge_in_lane = [framed(&[0]).to_vec(), huge.clone()].concat();
     let none = Vec::new;
@@ -54,8 +54,8 @@ async fn each_intruder_is_told_why() {
         ("no identity", forge("https://example.org/"), ALPN_PEER, none(), none(), Refusal::NoIdentity),
         ("a client as peer", client(), ALPN_PEER, none(), none(), Refusal::WrongRole),
         ("unknown protocol", client(), b"h3", none(), none(), Refusal::Handshake),
-        ("client of 0.3.0", client(), b"duet-client/4", none(), none(), Refusal::Version),
-        ("peer of 0.3.0", peer(), b"duet-peer/3", none(), none(), Refusal::Version),
+        ("client of 0.3.0", client(), b"duet-client/1", none(), none(), Refusal::Version),
+        ("peer of 0.3.0", peer(), b"duet-peer/1", none(), none(), Refusal::Version),
         ("silence", client(), ALPN_CLIENT, none(), none(), Refusal::Timeout),
         ("another's id", peer(), ALPN_PEER, peer_hello(PEER_VERSION, 3), none(), Refusal::ClaimedId),
         ("our own id", forge("duet://c1/node/1"), ALPN_PEER, peer_hello(PEER_VERSION, 1), none(), Refusal::ClaimedId),
