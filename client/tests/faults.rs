@@ -244,7 +244,7 @@ async fn a_killed_leader_costs_less_than_an_election() {
 #[tokio::test(start_paused = true)]
 async fn an_expired_session_is_refreshed_on_the_first_try() {
     let mut fake = Fake::new(1, |_, request| match (&request.op, request.attempt) {
-        (Op::Get { .. }, _) => data(Outcome::Value(None), meta(900)),
+        (Op::Batch { .. }, _) => data(Outcome::Value(None), meta(900)),
         (_, Some(attempt)) if attempt.seen < 800 => fails(Error::SessionExpired { floor: 800, seen: attempt.seen }),
         _ => written(901),
     });
@@ -260,7 +260,7 @@ async fn an_expired_session_is_refreshed_on_the_first_try() {
 #[tokio::test(start_paused = true)]
 async fn a_session_that_expired_for_all_copies_is_refreshed() {
     let mut fake = Fake::new(3, |node, request| match (&request.op, request.attempt) {
-        (Op::Get { .. }, _) => data(Outcome::Value(None), meta(900)),
+        (Op::Batch { .. }, _) => data(Outcome::Value(None), meta(900)),
         (_, Some(attempt)) if attempt.seen < 800 => {
             let Act::Answer(refusal) = fails(Error::SessionExpired { floor: 800, seen: attempt.seen }) else {
                 unreachable!()

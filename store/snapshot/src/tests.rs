@@ -24,9 +24,15 @@ fn forge(header: &Header, bodies: impl IntoIterator<Item = impl AsRef<[u8]>>) ->
 }
 
 #[test]
-fn the_sample_is_written_as_it_is_read() {
-    let (header, frames) = read(SAMPLE).unwrap();
-    assert_eq!(forge(&header, frames.iter().map(frame::encode)), SAMPLE);
+fn the_sample_of_the_present_format_is_written_as_it_is_read() {
+    let sample: &[u8] = include_bytes!("../samples/format-2.duet");
+    let (reader, header) = Reader::new(sample).unwrap();
+    let mut bytes = Vec::new();
+    let mut writer = Writer::new(&mut bytes, &header, reader.supplement()).unwrap();
+    for frame in read(sample).unwrap().1 {
+        writer.put_frame(&frame::encode(&frame)).unwrap();
+    }
+    assert_eq!(bytes, sample);
 }
 
 #[test]

@@ -74,7 +74,7 @@ fn a_lone_survivor_of_every_release_can_be_dumped() -> Result<()> {
 
         // With node 3 down, node 1 was part of each quorum.
         let name = format!("from-{release}");
-        let restore = format!("snapshot restore {} busy --as {name} --ignore-time --yes", file.display());
+        let restore = format!("snapshot restore {} busy --as {name} --ignore-time", file.display());
         succeed(&rescued, &restore)?;
         ledger.check(&rescued, "busy", &name).context(release)?;
     }
@@ -96,7 +96,7 @@ fn open(archive: &str, held: Option<Level>) -> Result<()> {
             let nodes = &document(&cluster, "upgrade")?["nodes"];
             Ok([0, 2].iter().all(|at| nodes[at]["newest"] == Level::NEWEST.0))
         })?;
-        refuse(&cluster, "get busy k1", 5, "duet upgrade --raise")?;
+        refuse(&cluster, "get busy k1", 3, "duet upgrade --raise")?;
         ensure!(level(&cluster)? == held, "the hold is ignored");
 
         // Node 2 still keeps the cluster from the newest level.

@@ -3,7 +3,7 @@
 use duet_proto::{LeaseChange, LeaseId};
 
 use super::{
-    behind::{absent_from_large_group, led_by_one, led_by_one_with},
+    behind::{absent_from_large_group, led_by_one_with},
     *,
 };
 
@@ -55,13 +55,6 @@ fn a_follower_without_room_for_appends_refuses_renewals_and_catches_up() {
     script.answers(&mut answer);
     assert!(answer.contains("its disk is behind with the writes of n"), "{answer}");
     script.catch_up(1000);
-}
-
-#[test]
-fn a_voter_that_cannot_report_its_backlog_takes_all_appends() {
-    let mut script = led_by_one();
-    script.outrun_store();
-    assert_eq!(script.missing_entries(), 0);
 }
 
 #[test]

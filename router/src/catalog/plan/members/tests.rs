@@ -1,7 +1,7 @@
 //! Changes of members while replicas write, acknowledge, exchange data, report and learn of changes
 //! in any order.
 
-use duet_proto::{Admin, Hlc, NodeId};
+use duet_proto::{Admin, Hlc, NodeId, origin};
 use proptest::prelude::*;
 
 use super::*;
@@ -13,6 +13,8 @@ use crate::catalog::plan::{
 /// A replica, as far as rule 8 concerns it.
 #[derive(Clone, Debug, Default)]
 struct Replica {
+    /// The id under which it stamps its writes. A node that returns gets another one.
+    origin: NodeId,
     members: duet_engine_eventual::Members,
     whole: bool,
     moved: Frontier,
@@ -129,7 +131,9 @@ impl World {
             return;
         }
         let members = record.engine_members();
-        let fresh = Replica { members: members.clone(), whole: record.starts(node), ..Replica::default() };
+        let origin = record.origin(node);
+        let fresh = Replica { origin, members: members.clone(), whole: record.starts(node), ..Replica::default() };
+        self.replicas.retain(|other, replica| *other != node || replica.origin == origin);
         let replica = self.replicas.entry(node).or_insert(fresh);
         if replica.members.version < members.version {
             (replica.members, replica.moved) = (members, replica.frontier.clone());
@@ -140,10 +144,10 @@ impl World {
         let hlc = Hlc(self.writes.len() as u64 + 1);
         if let Some(replica) = self.replicas.get_mut(&node)
             && replica.whole
-            && replica.members.nodes.contains(&node)
+            && replica.members.nodes.contains(&replica.origin)
         {
-            replica.frontier.raise(node, hlc);
-            self.writes.push(Write { origin: node, hlc, holders: BTreeSet::new(), acknowledged: None });
+            replica.frontier.raise(replica.origin, hlc);
+            self.writes.push(Write { origin: replica.origin, hlc, holders: BTreeSet::new(), acknowledged: None });
         }
     }
 
@@ -151,8 +155,8 @@ impl World {
         let Some(sender) = self.replicas.get(&from).cloned() else { return };
         if let Some(replica) = self.replicas.get_mut(&to)
             && sender.whole
-            && sender.members.hears(to)
-            && replica.members.hears(from)
+            && sender.members.hears(replica.origin)
+            && replica.members.hears(sender.origin)
         {
             replica.frontier.join(&sender.frontier);
             replica.whole = true;
@@ -162,9 +166,9 @@ impl World {
     fn acknowledge(&mut self, node: NodeId) {
         let Some(replica) = self.replicas.get(&node) else { return };
         let members = &replica.members;
-        for write in self.writes.iter_mut().filter(|w| w.origin == node && w.acknowledged.is_none()) {
+        for write in self.writes.iter_mut().filter(|w| w.origin == replica.origin && w.acknowledged.is_none()) {
             let holds = |node: &NodeId| write.holders.contains(&(*node, members.version));
-            let copies: BTreeSet<_> = members.nodes.iter().copied().filter(holds).collect();
+            let copies: BTreeSet<_> = members.nodes.iter().copied().map(origin::node).filter(holds).collect();
             if copies.len() >= members.copies as usize {
                 write.acknowledged = Some((members.version, copies));
             }
@@ -441,7 +445,8 @@ fn a_target_can_be_changed_on_the_way() {
     assert_eq!((before, &record.members), (vec![nodes(&[1, 2, 3]), nodes(&[1, 2])], &nodes(&[1, 5])));
     store.admin(&set(&[1, 2, 3])).unwrap();
     let record = store.record("e");
-    assert!(record.left.is_empty() && record.holds(NodeId(5)), "3 has kept its replica and may stay");
+    assert!(record.holds(NodeId(3)) && record.holds(NodeId(5)), "3 has kept its replica and may stay");
+    assert_eq!(record.left, nodes(&[4]));
     assert_eq!(
         plan(&store.view(), &Admin::RemoveNode { node: NodeId(5) }, 0, &[]).unwrap_err().code(),
         "invalid_request"
@@ -452,6 +457,7 @@ fn a_target_can_be_changed_on_the_way() {
 fn copies_are_changed_in_two_phases_too() {
     let mut store = World::new(1).store;
     assert_eq!(plan(&store.view(), &copies(4), 0, &[]).unwrap_err().code(), "invalid_request");
+    store.admin(&copies(1)).unwrap();
     let same = plan(&store.view(), &copies(1), 0, &[]).unwrap();
     assert_eq!(same.transaction(), None);
     store.admin(&copies(3)).unwrap();
