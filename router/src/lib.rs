@@ -9,11 +9,19 @@
 //!    └───────────────────────────► reconcile: local replicas := view ─────┘
 //! ```
 //!
-//! The crate has three parts. [`catalog`] is pure: the entries, the [`View`] and the plans that
-//! change them. `placement` is pure, too: it decides where replicas and leaders belong.
-//! `service` acts: it routes requests, carries out plans and moves replicas. `export` turns a stored replica into the blocks
-//! of a snapshot. `planted`
-//! and `failpoint` serve only tests.
+//! [`catalog`] is pure: the entries, the [`View`] and the plans that change them. The code that acts is divided into rooms. Each
+//! room has its own state, and a function takes the lowest room that it needs.
+//!
+//! | room | state | task | builds on |
+//! | --- | --- | --- | --- |
+//! | `cluster` | `Cluster` | admission, the local catalog, voters, the health of nodes | the engines |
+//! | `upgrade` | | the feature level, and the barrier for old levels | `cluster` |
+//! | `serve` | `Serving` | the requests of clients, in four steps | `cluster` |
+//! | `placement` | `Placer` | where replicas and leaders belong | `cluster` |
+//! | `replicas` | `Replicas` | the reconciler, switches, late writes, fallback copies | `serve`, `placement` |
+//! | `rescue` | `Rescue` | snapshots, dumps, recovery | `serve`, `replicas` |
+//!
+//! [`Router`] hands each call to its room, and `tasks` runs the tasks of all rooms. `planted` and `failpoint` serve only tests.
 //!
 //! The catalog is stored as ordinary keys of the system namespace, and every node of the cluster
 //! has a replica of it. A node derives its view from its own replica. Routing therefore reads only
@@ -40,6 +48,7 @@
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
+mod answers;
 pub mod catalog;
 mod cluster;
 mod config;
@@ -51,7 +60,6 @@ mod replicas;
 mod rescue;
 mod router;
 mod serve;
-mod state;
 mod tasks;
 mod upgrade;
 

@@ -6,9 +6,9 @@ use duet_engine_eventual::Handle as Eventual;
 use duet_engine_strong::Handle as Strong;
 use duet_gate::{Gate, Policy};
 use duet_proto::{
-    Admin, Answer, Boot, DataRequest, DiskId, Epoch, Error, Freshness, Level, Mode, NamespaceId, NamespaceInfo,
-    NamespaceName, NamespaceStatus, NodeFacts, NodeId, NodeInfo, Process, RequestOptions, Requester, Response,
-    Storage, Topology, UpgradeInfo, Usage, Who,
+    Admin, Answer, Boot, DataRequest, DiskId, Epoch, Error, Freshness, Level, Mode, NamespaceId, NamespaceName,
+    NamespaceStatus, NodeFacts, NodeId, NodeInfo, Process, RequestOptions, Requester, Response, Storage, Topology,
+    UpgradeInfo, Usage, Who,
     audit::AuditEvent,
     deferred::{OutboxPage, OutboxRequest, OutboxStatus},
     planted_bug,
@@ -17,28 +17,37 @@ use duet_store::{Committer, NodeClock};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
-    catalog::{Entry, NamespaceRecord, View, namespace_info, phase, plan},
+    catalog::{Entry, NamespaceRecord, View, phase, plan},
     cluster::{
-        administration,
+        Cluster, administration,
         admission::PeerLink,
+        engines,
         enrolment::KeyRegistry,
         identity,
         monitor::{self, Sensors},
+        system_group,
     },
     config::{Config, Founder},
     metrics::Metrics,
-    placement::{driver, tie_breaker},
-    replicas::switch_status,
-    rescue::{recovery, snapshots},
-    serve::{dispatch, outbox, reservations, storage, timestamps::Timestamps},
-    state::RouterState,
+    placement::{Placer, driver},
+    replicas::{Replicas, switch_status},
+    rescue::{Rescue, recovery, snapshots},
+    serve::{
+        Serving, dispatch, outbox, storage,
+        timestamps::{self, Timestamps},
+    },
+    tasks::{self, Queues},
     upgrade,
 };
 
 /// Routes requests and administers the catalog. Clones share one router.
 #[derive(Clone)]
 pub struct Router {
-    pub(crate) state: Arc<RouterState>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) serving: Arc<Serving>,
+    pub(crate) placer: Arc<Placer>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) rescue: Arc<Rescue>,
 }
 
 impl Router {
@@ -62,32 +71,39 @@ impl Router {
         link: PeerLink,
         peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>) + Send + 'static,
     ) -> (Router, impl Future<Output = Error> + Send + 'static) {
+        let (cluster, questions) = Cluster::new(config, strong, eventual, clock, committer, &link);
         let (timestamps, requests) = Timestamps::new();
-        let state = Arc::new(RouterState::new(config, strong, eventual, clock, committer, &link, timestamps));
-        if let Err(error) = state.catalog.catch_up(u64::MAX) {
+        let serving = Serving::new(&cluster, timestamps);
+        let placer = Placer::new(&cluster);
+        let replicas = Replicas::new(&serving, &placer, &link);
+        let rescue = Rescue::new(&serving, &replicas);
+
+        if let Err(error) = cluster.catalog.catch_up(u64::MAX) {
             // The future meets the same error and returns it.
             tracing::error!(%error, "cannot read the catalog at the start");
         }
         // The engines have opened the replicas of such a disk. A node that is cut off serves them at once.
-        if state.config.start.level.is_served() && state.view().cluster_level().level.is_served() {
-            state.barrier.open();
+        if cluster.config.start.level.is_served() && cluster.view().cluster_level().level.is_served() {
+            cluster.barrier.open();
         }
-        let unreadable = state.outboxes.load(&**state.strong.store()).err().map(|error| error.at(state.config.me));
-        let task = crate::tasks::run(state.clone(), unreadable, link, requests, peers);
-        (Router { state }, task)
+        let unreadable = serving.load_outboxes().err();
+
+        let router = Router { cluster, serving, placer, replicas, rescue };
+        let queues = Queues { questions, timestamps: requests };
+        (router.clone(), tasks::run(router, unreadable, link, queues, peers))
     }
 
     /// Gives the router the sensors of its node. Until then, it takes all nodes for alive, and moves nothing.
     pub fn set_sensors(&self, sensors: impl Sensors + 'static) {
-        sensors.fence(&self.state.generations.latest());
-        let _ = self.state.monitor.sensors.set(Box::new(sensors));
-        identity::publish(&self.state);
+        sensors.fence(&self.cluster.generations.latest());
+        let _ = self.cluster.monitor.sensors.set(Box::new(sensors));
+        identity::publish(&self.cluster);
     }
 
     /// Returns all nodes that have started, as this one sees them.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeFacts> {
-        monitor::describe(&self.state, &monitor::nodes(&self.state, &self.view()))
+        monitor::describe(&self.cluster, &monitor::nodes(&self.cluster, &self.view()))
     }
 
     /// Executes an operation on the data of a namespace. [`NamespaceName::SYSTEM`] can be read like
@@ -99,21 +115,7 @@ impl Router {
     /// members if this node is not one. Requests that are too large or change the catalog are
     /// refused.
     pub async fn call(&self, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
-        request.validate(self.state.config.value_max)?;
-        self.state.barrier.pass(&self.state.catalog, deadline).await?;
-        if request.op.is_write() {
-            plan::refuse_system(&request.namespace)?;
-        }
-        if self.state.config.site.tie_breaker {
-            tie_breaker::redirect(&self.state, request)?;
-        }
-        if request.options.with_deferred {
-            return Box::pin(outbox::read(&self.state, request, deadline)).await;
-        }
-        if request.options.holds_state || request.options.held_state.is_some() {
-            return Box::pin(crate::serve::held_states::read(&self.state, request, deadline)).await;
-        }
-        dispatch::run(&self.state, request, deadline).await
+        dispatch::call(&self.serving, request, deadline).await
     }
 
     /// Like [`Router::call`] for a write that allows a deferral. `user` is its client, whose permissions the replay checks again.
@@ -121,8 +123,8 @@ impl Router {
     /// # Errors
     /// Those of [`Router::call`], and [`Error::Unsupported`] for a write that can never be deferred.
     pub async fn call_or_defer(&self, user: &Who, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
-        self.state.barrier.pass(&self.state.catalog, deadline).await?;
-        outbox::write(&self.state, user, request, self.call(request, deadline), deadline).await
+        self.cluster.barrier.pass(&self.cluster.catalog, deadline).await?;
+        outbox::write(&self.serving, user, request, self.call(request, deadline), deadline).await
     }
 
     /// Lists or dismisses deferred writes. The caller checks the permissions.
@@ -130,13 +132,13 @@ impl Router {
     /// # Errors
     /// If the store cannot be read, or the write to dismiss still waits.
     pub async fn outbox(&self, name: &NamespaceName, request: OutboxRequest) -> Result<OutboxPage, Error> {
-        outbox::answer(&self.state, name, request).await
+        outbox::answer(&self.serving, name, request).await
     }
 
     /// Returns the outboxes that have writes, or would get some without a quorum.
     #[must_use]
     pub fn outboxes(&self) -> Vec<OutboxStatus> {
-        outbox::statuses(&self.state)
+        outbox::statuses(&self.serving)
     }
 
     /// Executes a request of an administrator, and logs who has made a change. The request must have passed the
@@ -165,31 +167,31 @@ impl Router {
         options: &RequestOptions,
         deadline: Instant,
     ) -> Result<Response, Error> {
-        let state = &self.state;
+        let cluster = &self.cluster;
         if !matches!(admin, Admin::SetLevel { .. }) {
-            state.barrier.pass(&state.catalog, deadline).await?;
+            cluster.barrier.pass(&cluster.catalog, deadline).await?;
         }
         let id = options.namespace_id;
         let is_local = options.freshness == Freshness::IfPossible && !admin.is_write();
-        let refresh = async || if is_local { Ok(()) } else { state.catalog.refresh(deadline).await };
+        let refresh = async || if is_local { Ok(()) } else { cluster.catalog.refresh(deadline).await };
         match &admin {
             Admin::ListNamespaces => {
                 refresh().await?;
-                Ok(Response::Namespaces(self.namespaces()))
+                Ok(Response::Namespaces(engines::namespaces(&self.cluster)))
             }
             Admin::ShowSwitch { name } => {
                 refresh().await?;
-                switch_status::show_switch(state, name)
+                switch_status::show_switch(cluster, name)
             }
             Admin::ListLateHolders { name } => {
                 refresh().await?;
-                switch_status::list_late_holders(state, name)
+                switch_status::list_late_holders(cluster, name)
             }
             Admin::SwitchMode { name, to: Mode::Eventual, .. } => {
-                Box::pin(outbox::check_empty(state, name, deadline)).await?;
+                Box::pin(outbox::check_empty(cluster, name, deadline)).await?;
                 self.administer_catalog(requester, &admin, id, deadline).await
             }
-            Admin::ListLate { name, limit } => switch_status::list_late(state, name, *limit),
+            Admin::ListLate { name, limit } => switch_status::list_late(cluster, name, *limit),
             Admin::ShowRights { name } => self.show_rights(requester, name.as_ref()).await,
             Admin::ListUngranted { name } => {
                 self.gate().catch_up().await;
@@ -201,14 +203,14 @@ impl Router {
                 Ok(Response::Done)
             }
             Admin::ShowBalance => {
-                let balance = driver::show(state, deadline).await?;
+                let balance = driver::show(&self.placer, deadline).await?;
                 Ok(Response::Balance(balance.into()))
             }
             Admin::Snapshot(request) => {
-                let answer = Box::pin(snapshots::answer(self, requester, request, deadline)).await?;
+                let answer = Box::pin(snapshots::answer(&self.rescue, requester, request, deadline)).await?;
                 Ok(Response::Snapshot(answer.into()))
             }
-            Admin::Recovery(request) => Box::pin(recovery::answer(state, requester, request, deadline)).await,
+            Admin::Recovery(request) => Box::pin(recovery::answer(cluster, requester, request, deadline)).await,
             Admin::Enrolment(request) => {
                 if !is_local {
                     self.administer_catalog(requester, &admin, None, deadline).await?;
@@ -217,8 +219,8 @@ impl Router {
             }
             Admin::Recount { name } => self.recount(name).await,
             _ if is_local => {
-                let goal = plan::plan(&self.view(), &admin, state.clock.now_ms(), &[])?.goal;
-                administration::await_goal(state, goal, deadline).await
+                let goal = plan::plan(&self.view(), &admin, cluster.clock.now_ms(), &[])?.goal;
+                administration::await_goal(cluster, goal, deadline).await
             }
             _ => self.administer_catalog(requester, &admin, id, deadline).await,
         }
@@ -255,8 +257,8 @@ impl Router {
         id: Option<NamespaceId>,
         deadline: Instant,
     ) -> Result<Response, Error> {
-        let changed = match administration::change(&self.state, requester, admin, id, deadline).await {
-            Ok(goal) => administration::await_goal(&self.state, goal, deadline).await,
+        let changed = match administration::change(&self.cluster, requester, admin, id, deadline).await {
+            Ok(goal) => administration::await_goal(&self.cluster, goal, deadline).await,
             Err(error) => Err(error),
         };
         match &changed {
@@ -275,28 +277,30 @@ impl Router {
     /// # Errors
     /// [`Error::NoQuorum`] of the system namespace, or a count that is zero or above [`limits::TIMESTAMPS`].
     pub async fn timestamps(&self, count: u32, deadline: Instant) -> Result<u64, Error> {
-        crate::serve::timestamps::take(&self.state, count, deadline).await
+        timestamps::take(&self.serving, count, deadline).await
     }
 
     /// Returns the term of Raft in a strong epoch of a namespace, if this node has a replica.
     #[must_use]
     pub fn term(&self, namespace: NamespaceId, epoch: Epoch) -> Option<u64> {
-        self.state.strong.leader(namespace, epoch).map(|(_, term)| term)
+        self.cluster.strong.leader(namespace, epoch).map(|(_, term)| term)
     }
 
     /// Returns `false` if this node has a strong replica of a namespace that has no contact with a leader. Its watches
     /// may then miss changes.
     #[must_use]
     pub fn in_contact(&self, name: &NamespaceName) -> bool {
-        self.state
+        self.cluster
             .view()
             .namespace(name)
-            .is_none_or(|entry| crate::serve::watch::has_contact(&self.state, &entry.record))
+            .is_none_or(|entry| crate::serve::watch::has_contact(&self.cluster, &entry.record))
     }
 
     async fn recount(&self, name: &NamespaceName) -> Result<Response, Error> {
         let id = self.view().id(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?;
-        Ok(Response::Recount(Box::new(storage::long_read(&self.state, id, move |strong| strong.recount(id)).await?)))
+        Ok(Response::Recount(Box::new(
+            storage::long_read(&self.serving, id, move |strong| strong.recount(id)).await?,
+        )))
     }
 
     /// Returns the disk space of a namespace on this node, or that of all namespaces with a quota.
@@ -304,13 +308,13 @@ impl Router {
     /// # Errors
     /// If the store cannot be read.
     pub async fn storage(&self, only: Option<&NamespaceName>) -> Result<Vec<Storage>, Error> {
-        storage::list(&self.state, &self.view(), only).await
+        storage::list(&self.serving, &self.view(), only).await
     }
 
     /// Returns the last known disk space of the namespaces with a quota for it, without waiting for the disk.
     #[must_use]
     pub fn last_storage(&self) -> Vec<Storage> {
-        storage::last_known(&self.state)
+        storage::last_known(&self.serving)
     }
 
     /// Returns the number of listed conflicts of each namespace that this node serves.
@@ -318,9 +322,9 @@ impl Router {
     pub fn conflict_counts(&self) -> Vec<(NamespaceName, u64)> {
         let view = self.view();
         let served = view.namespaces.iter().filter(|(_, entry)| {
-            entry.record.id != NamespaceId::SYSTEM && dispatch::serves(&self.state, &entry.record)
+            entry.record.id != NamespaceId::SYSTEM && engines::serves(&self.cluster, &entry.record)
         });
-        served.map(|(name, entry)| (name.clone(), self.state.requests.conflicts.count(entry.record.id))).collect()
+        served.map(|(name, entry)| (name.clone(), self.serving.conflict_count(entry.record.id))).collect()
     }
 
     /// Returns the namespaces that serve no clients because of a restore, each with the reason.
@@ -343,13 +347,13 @@ impl Router {
     /// Returns the invitations and the enrolled keys.
     #[must_use]
     pub fn keys(&self) -> KeyRegistry<'_> {
-        KeyRegistry { router: &self.state }
+        KeyRegistry { cluster: &self.cluster }
     }
 
     /// Returns the gate, which decides the requests of clients by this router's view.
     #[must_use]
     pub fn gate(&self) -> &Arc<Gate> {
-        self.state.gate()
+        self.cluster.gate()
     }
 
     /// Returns the use of a namespace on this node, or that of all namespaces with a policy.
@@ -364,8 +368,8 @@ impl Router {
         let usage = |(name, record): (&NamespaceName, &NamespaceRecord)| Usage {
             namespace: name.clone(),
             terms: view.namespace_policy(record.id),
-            amount: (dispatch::serves(&self.state, record) && record.holds(self.state.config.me))
-                .then(|| reservations::amount(&self.state, record.id)),
+            amount: (engines::serves(&self.cluster, record) && record.holds(self.cluster.config.me))
+                .then(|| engines::amount(&self.cluster, record.id)),
             watches: gate.watches(name),
             unrecorded: gate.fails_to_record(name),
         };
@@ -376,7 +380,7 @@ impl Router {
     /// it is being raised.
     #[must_use]
     pub fn required_level(&self) -> watch::Receiver<Level> {
-        self.state.registration.required_level()
+        self.cluster.registration.required_level()
     }
 
     /// Returns the cluster's feature level and the builds of the nodes, as far as this node knows.
@@ -389,7 +393,7 @@ impl Router {
     /// the founders.
     #[must_use]
     pub fn topology(&self) -> Topology {
-        let config = &self.state.config;
+        let config = &self.cluster.config;
         let view = self.view();
         let mut nodes = view.node_infos();
         if nodes.is_empty() {
@@ -400,7 +404,7 @@ impl Router {
             cluster: config.cluster.clone(),
             me: config.me,
             nodes,
-            namespaces: self.namespaces(),
+            namespaces: engines::namespaces(&self.cluster),
             // Clients keep the highest version, and lost nodes may have a longer log.
             version: view.generation.as_ref().map_or(0, |generation| u64::from(generation.record.number) << 40)
                 + view.version,
@@ -410,8 +414,8 @@ impl Router {
     /// Returns the status of each local replica, with the phase from the catalog. After a switch,
     /// the old replica may exist for a while beside the new one. Only the new one is listed.
     pub async fn status(&self) -> Vec<NamespaceStatus> {
-        let mut statuses = self.state.strong.statuses().await;
-        statuses.extend(self.state.eventual.statuses().await);
+        let mut statuses = self.cluster.strong.statuses().await;
+        statuses.extend(self.cluster.eventual.statuses().await);
         statuses.sort_by_key(|status| (status.id, Reverse(status.epoch)));
         statuses.dedup_by_key(|status| status.id);
         let view = self.view();
@@ -429,21 +433,21 @@ impl Router {
     pub fn metrics(&self) -> Metrics {
         Metrics {
             last_snapshot_ms: self.view().last_snapshot.as_ref().map(|entry| *entry.record),
-            ..self.state.metrics.read()
+            ..self.cluster.metrics.read()
         }
     }
 
     /// Returns the catalog as this node knows it.
     #[must_use]
     pub fn view(&self) -> Arc<View> {
-        self.state.view()
+        self.cluster.view()
     }
 
     /// Returns whether the catalog contains this start of the node, and the node has opened its replicas. The system group had
     /// a quorum for that.
     #[must_use]
     pub fn ready(&self) -> bool {
-        self.state.registration.is_registered() && self.state.barrier.is_open()
+        self.cluster.registration.is_registered() && self.cluster.barrier.is_open()
     }
 
     /// Returns the reason and the remedy, if the cluster's feature level keeps this node from serving.
@@ -454,19 +458,19 @@ impl Router {
 
     /// Waits until the catalog contains this start of the node.
     pub async fn registered(&self) {
-        self.state.registration.registered().await;
+        self.cluster.registration.registered().await;
     }
 
     /// Records on the disk that it has gone back in time, so that no further start uses it. Returns
     /// the reason for the operator.
     pub async fn refuse_disk(&self) -> Error {
-        let me = self.state.config.me;
+        let me = self.cluster.config.me;
         let why = format!(
             "the disk lacks data that node {me} had stored before, on which the other nodes rely. It was restored from an \
              earlier copy of its disk, or it has lost writes that it had confirmed. Replace the node (duet node replace {me}), \
              and start it with the new id and an empty data directory"
         );
-        crate::cluster::system_group::refuse(&self.state, why).await
+        system_group::refuse(&self.cluster, why).await
     }
 
     /// Records on the disk that the cluster has continued without this node. Returns the reason for the operator.
@@ -474,17 +478,17 @@ impl Router {
         let why = "this node was declared lost, and the cluster has continued without it. \
                    To list the writes that only this disk has: duetd --dump | duet recover --compare -. \
                    To use the machine again, add it as a new node";
-        crate::cluster::system_group::refuse(&self.state, why.into()).await
+        system_group::refuse(&self.cluster, why.into()).await
     }
 
     /// Returns a function that tells whether the catalog has a start of a node that the disk of a process lacks. It does
     /// not keep the router alive.
     pub fn superseded_starts(&self) -> impl Fn(NodeId, DiskId, Process) -> bool + Send + Sync + 'static {
-        let state = Arc::downgrade(&self.state);
+        let cluster = Arc::downgrade(&self.cluster);
         move |node, disk, process| {
-            let Some(state) = state.upgrade() else { return false };
-            planted_bug!(state, SupersededStartsSpeak, return false);
-            plan::level::is_superseded(&state.view(), node, disk, process)
+            let Some(cluster) = cluster.upgrade() else { return false };
+            planted_bug!(cluster, SupersededStartsSpeak, return false);
+            plan::level::is_superseded(&cluster.view(), node, disk, process)
         }
     }
 
@@ -492,18 +496,7 @@ impl Router {
     /// is running. The catalog contains the start of the other one, or of neither.
     #[must_use]
     pub fn must_yield(&self) -> bool {
-        planted_bug!(self.state, CopiesRun, return false);
-        !self.state.registration.is_registered()
-    }
-
-    fn namespaces(&self) -> Vec<NamespaceInfo> {
-        let groups = self.state.strong.groups();
-        let leaders: BTreeMap<_, _> =
-            groups.into_iter().filter_map(|group| Some((group.id.namespace, group.leader?))).collect();
-        let view = self.view();
-        let info = |(name, entry): (&NamespaceName, &Entry<NamespaceRecord>)| {
-            namespace_info(name, &entry.record, leaders.get(&entry.record.id).copied())
-        };
-        view.namespaces.iter().map(info).collect()
+        planted_bug!(self.cluster, CopiesRun, return false);
+        !self.cluster.registration.is_registered()
     }
 }

@@ -6,13 +6,10 @@ use duet_gate::Policy;
 use duet_proto::{Admin, Error, NamespaceId, Phase, Requester, Response, planted_bug};
 use tokio::time::{Instant, timeout_at};
 
-use super::{audit, monitor, voters};
-use crate::{
-    catalog::{
-        View, namespace_info, phase,
-        plan::{self, Goal},
-    },
-    state::RouterState,
+use super::{Cluster, audit, monitor, voters};
+use crate::catalog::{
+    View, namespace_info, phase,
+    plan::{self, Goal},
 };
 
 /// The time in which a new cluster gets its first signer.
@@ -20,15 +17,15 @@ const FIRST_SIGNER: Duration = Duration::from_secs(6);
 
 /// Plans a change and executes it. If the view was behind, plans again. `id` is the only namespace that it may change.
 pub(crate) async fn change(
-    router: &RouterState,
+    cluster: &Cluster,
     requester: &Requester,
     admin: &Admin,
     mut id: Option<NamespaceId>,
     deadline: Instant,
 ) -> Result<Goal, Error> {
-    planted_bug!(router, ChangesByName, id = None);
-    await_own_work(router, admin, deadline).await;
-    let turn = router.catalog.turn_of(requester);
+    planted_bug!(cluster, ChangesByName, id = None);
+    await_own_work(cluster, admin, deadline).await;
+    let turn = cluster.catalog.turn_of(requester);
     let _turn = timeout_at(deadline, turn).await.map_err(|_| Error::Overloaded {
         why: "too many changes of the catalog are waiting; try again later".into(),
     })?;
@@ -36,21 +33,21 @@ pub(crate) async fn change(
     // request.
     let mut fresh = false;
     loop {
-        let view = router.view();
+        let view = cluster.view();
         let mut planned = match admin.namespace() {
             Some(name) if id.is_some() && view.id(name) != id => Err(Error::NamespaceNotFound { name: name.clone() }),
-            _ => plan::plan(&view, admin, router.clock.now_ms(), &monitor::away(router, &view)),
+            _ => plan::plan(&view, admin, cluster.clock.now_ms(), &monitor::away(cluster, &view)),
         };
         if let Admin::Enrolment(request) = admin {
             planned = planned.map(|plan| plan::enrolment::with_inviter(plan, &view, request, &requester.who));
         }
         if let Admin::RemoveNode { node } = admin {
-            planted_bug!(router, RemovedWithVote, planned = plan::nodes::remove(&view, *node));
+            planted_bug!(cluster, RemovedWithVote, planned = plan::nodes::remove(&view, *node));
         }
         match planned {
             Ok(plan) => {
-                let done = match audit::transaction(router, &plan, Some((requester, admin))) {
-                    Some(op) => router.catalog.commit(op, deadline).await?,
+                let done = match audit::transaction(cluster, &plan, Some((requester, admin))) {
+                    Some(op) => cluster.catalog.commit(op, deadline).await?,
                     None => fresh,
                 };
                 if done && plan.goal != Goal::Again {
@@ -60,35 +57,35 @@ pub(crate) async fn change(
             Err(error) if fresh => return Err(error),
             Err(_) => {}
         }
-        router.catalog.refresh(deadline).await?;
+        cluster.catalog.refresh(deadline).await?;
         fresh = true;
     }
 }
 
 /// Lets a request wait for work that the cluster does by itself, for at most half of its time.
-async fn await_own_work(router: &RouterState, admin: &Admin, deadline: Instant) {
+async fn await_own_work(cluster: &Cluster, admin: &Admin, deadline: Instant) {
     let now = Instant::now();
     let half = deadline.saturating_duration_since(now) / 2;
     match admin {
         // The first node of a new cluster is about to report that it signs.
         Admin::Enrolment(_) => {
             let has_signer = |view: &View| !plan::enrolment::signers(view).is_empty();
-            router.catalog.view.until(now + half.min(FIRST_SIGNER), has_signer).await;
+            cluster.catalog.view.until(now + half.min(FIRST_SIGNER), has_signer).await;
         }
         Admin::SwitchMode { name, .. } => {
             let is_moved = |view: &View| {
                 let Some(entry) = view.namespace(name) else { return false };
                 view.settings_of(entry.record.id).automatic && phase(&entry.record) == Phase::Moving
             };
-            router.catalog.view.until(now + half, |view| !is_moved(view)).await;
+            cluster.catalog.view.until(now + half, |view| !is_moved(view)).await;
         }
         _ => {}
     }
 }
 
 /// Waits for the goal of a change and returns the answer.
-pub(crate) async fn await_goal(router: &RouterState, goal: Goal, deadline: Instant) -> Result<Response, Error> {
-    let view = router.view();
+pub(crate) async fn await_goal(cluster: &Cluster, goal: Goal, deadline: Instant) -> Result<Response, Error> {
+    let view = cluster.view();
     match goal {
         Goal::Done | Goal::Again => Ok(Response::Done),
         Goal::Level => Ok(Response::Upgrade(Box::new(plan::level::info(&view)))),
@@ -104,21 +101,21 @@ pub(crate) async fn await_goal(router: &RouterState, goal: Goal, deadline: Insta
             .namespace(&name)
             .map(|entry| Response::Placement(view.settings_of(entry.record.id).placement()))
             .ok_or(Error::NamespaceNotFound { name }),
-        Goal::Removed(node) => voters::await_removal(router, node, deadline).await.map(|()| Response::Done),
+        Goal::Removed(node) => voters::await_removal(cluster, node, deadline).await.map(|()| Response::Done),
         Goal::Node(node) => {
             let found = view.node_infos().into_iter().find(|info| info.id == node);
             found.map(Response::Node).ok_or(Error::NodeNotFound { node })
         }
         Goal::Namespace(name) => match view.namespace(&name) {
             Some(entry) => {
-                let group = router.strong.leader(entry.record.id, entry.record.epoch);
+                let group = cluster.strong.leader(entry.record.id, entry.record.epoch);
                 let leader = group.and_then(|(leader, _)| leader);
                 Ok(Response::Namespace(namespace_info(&name, &entry.record, leader)))
             }
             None => Err(Error::NamespaceNotFound { name }),
         },
         Goal::Gone(name, id) => {
-            let gone = router.catalog.view.until(deadline, |view| !view.by_id.contains_key(&id)).await;
+            let gone = cluster.catalog.view.until(deadline, |view| !view.by_id.contains_key(&id)).await;
             gone.map(|()| Response::Done).ok_or_else(|| Error::OutcomeUnknown {
                 why: format!(
                     "{name} is being deleted and cannot be restored, but some members have not confirmed it yet"

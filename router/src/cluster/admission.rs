@@ -26,7 +26,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use duet_proto::{DiskId, Epoch, Error, NamespaceId, NodeId, founding::Founding, frame, limits};
+use duet_proto::{DiskId, Epoch, Error, NamespaceId, NodeId, founding::Founding, frame};
 use duet_store::{Batch, Founders, founders_batch};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
@@ -35,14 +35,10 @@ use tokio::{
     time::{Instant, sleep_until, timeout_at},
 };
 
-use super::{calls, identity, system_group::refuse};
+use super::{Cluster, LATER, SOON, audit, calls, identity, system_group::refuse};
 use crate::{
     catalog::plan::{self, Plan, Registration, Started},
-    replicas::{
-        direct_reports::DirectReport,
-        reconcile::{LATER, SOON, execute},
-    },
-    state::RouterState,
+    replicas::direct_reports::{DirectReport, DirectReports},
 };
 
 /// A sole founder waits this long before it founds the cluster. If it has done so before with
@@ -128,14 +124,14 @@ impl Roll {
 
 /// Waits until this node may have a replica of the catalog, and returns at once if it has one. If
 /// this node has founded the cluster, returns the founders.
-pub(crate) async fn wait(router: &RouterState, link: &mut PeerLink) -> Result<Option<Founders>, Error> {
-    let me = router.config.me;
-    let start = router.config.started();
-    let before = router.config.start.founders.clone();
-    if before.is_some() || router.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).is_some() {
+pub(crate) async fn wait(cluster: &Cluster, link: &mut PeerLink) -> Result<Option<Founders>, Error> {
+    let me = cluster.config.me;
+    let start = cluster.config.started();
+    let before = cluster.config.start.founders.clone();
+    if before.is_some() || cluster.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).is_some() {
         return Ok(before);
     }
-    let mut roll = Roll::new(router.config.founder_ids(), me, start.disk);
+    let mut roll = Roll::new(cluster.config.founder_ids(), me, start.disk);
     let waits_for =
         if roll.founders.contains(&me) { "all founders to start" } else { "an admin to run `duet node add`" };
     tracing::info!(
@@ -152,10 +148,10 @@ pub(crate) async fn wait(router: &RouterState, link: &mut PeerLink) -> Result<Op
             due = Instant::now() + SOON;
         }
         if roll.is_complete(me) && (!alone || began.elapsed() >= SOLE_FOUNDER_WAIT) {
-            return store_founders(router, roll.blank).await;
+            return store_founders(cluster, roll.blank).await;
         }
         let Ok(received) = timeout_at(due, link.incoming.recv()).await else { continue };
-        let Some((from, message)) = received else { return Err(disconnected(router)) };
+        let Some((from, message)) = received else { return Err(disconnected(cluster)) };
         match frame::decode(&message) {
             Ok(Message::May { start, blank }) => {
                 if roll.hear(from, start.disk, blank) {
@@ -164,13 +160,13 @@ pub(crate) async fn wait(router: &RouterState, link: &mut PeerLink) -> Result<Op
                 }
             }
             Ok(Message::Found(founders)) if founders.get(&me) == Some(&start.disk) => {
-                return store_founders(router, founders).await;
+                return store_founders(cluster, founders).await;
             }
             Ok(Message::Join(to, founding)) if to == start => {
-                identity::bind(router, founding, Batch::new()).await.map_err(|error| router.fatal(&error.into()))?;
+                identity::bind(cluster, founding, Batch::new()).await.map_err(|error| cluster.fatal(&error))?;
                 return Ok(None);
             }
-            Ok(Message::Never(to, why)) if to == start => return Err(refuse(router, why).await),
+            Ok(Message::Never(to, why)) if to == start => return Err(refuse(cluster, why).await),
             Ok(_) => {}
             Err(error) => tracing::debug!(%from, %error, "cannot read a message from a peer"),
         }
@@ -178,66 +174,69 @@ pub(crate) async fn wait(router: &RouterState, link: &mut PeerLink) -> Result<Op
 }
 
 /// Stores the list of founders before this node founds the cluster.
-async fn store_founders(router: &RouterState, founders: Founders) -> Result<Option<Founders>, Error> {
-    let kept = async { identity::bind(router, Founding::from(&founders), founders_batch(&founders)?).await };
-    kept.await.map_err(|error| router.fatal(&error.into()))?;
+async fn store_founders(cluster: &Cluster, founders: Founders) -> Result<Option<Founders>, Error> {
+    let kept = async { identity::bind(cluster, Founding::from(&founders), founders_batch(&founders)?).await };
+    kept.await.map_err(|error| cluster.fatal(&error))?;
     tracing::info!(?founders, "all founders have started; creating the cluster");
     Ok(Some(founders))
 }
 
 /// Answers the questions of other nodes, and asks whether this node still belongs to the cluster.
 /// Runs until the router ends.
-pub(crate) async fn answer(router: &RouterState, founders: &Founders, mut link: PeerLink) -> Error {
-    let start = router.config.started();
+pub(crate) async fn answer(
+    cluster: &Cluster,
+    founders: &Founders,
+    reports: &DirectReports,
+    mut link: PeerLink,
+) -> Error {
+    let start = cluster.config.started();
     let mut due = Instant::now();
     // One registration at a time. Other nodes repeat their question.
     let mut registering = FuturesUnordered::new();
-    let mut open_calls = FuturesUnordered::new();
     loop {
         let (from, message) = tokio::select! {
             biased;
             Some(_) = registering.next() => continue,
-            Some(()) = open_calls.next() => continue,
             message = link.incoming.recv() => match message {
                 Some(message) => message,
-                None => return disconnected(router),
+                None => return disconnected(cluster),
             },
             () = sleep_until(due) => {
                 due = Instant::now() + LATER;
-                if has_no_leader(router) {
+                if has_no_leader(cluster) {
                     let _ = link.out.try_send((None, frame::encode(&Message::Still(start.clone()))));
                 }
                 continue;
             }
         };
         let answer = match frame::decode(&message) {
-            Ok(Message::May { start, .. }) => match admit(router, founders, from, start) {
+            Ok(Message::May { start, .. }) => match admit(cluster, founders, from, start) {
                 Ok(answer) => answer,
                 Err(Some(plan)) if registering.is_empty() => {
-                    registering.push(async move { execute(router, &plan).await });
+                    registering.push(async move { audit::try_once(cluster, &plan).await });
                     continue;
                 }
                 Err(_) => continue,
             },
-            Ok(Message::Still(start)) => match plan::register(&router.view(), from, &start, &[]) {
+            Ok(Message::Still(start)) => match plan::register(&cluster.view(), from, &start, &[]) {
                 Registration::Refused(why) => Message::Gone(start, why),
                 _ => continue,
             },
-            Ok(Message::Gone(to, why)) if to == start => return refuse(router, why).await,
+            Ok(Message::Gone(to, why)) if to == start => return refuse(cluster, why).await,
             // Closed replicas would look like missing ones.
-            Ok(Message::Call(_)) if !router.barrier.is_open() => continue,
-            Ok(Message::Call(message)) if open_calls.len() < limits::IN_FLIGHT => {
-                open_calls.push(calls::receive(router, from, message));
+            Ok(Message::Call(_)) if !cluster.barrier.is_open() => continue,
+            Ok(Message::Call(message)) => {
+                cluster.calls.receive(from, message);
                 continue;
             }
             Ok(Message::Report(report)) => {
-                router.replicas.direct_reports.note(from, *report);
+                reports.note(from, *report);
                 continue;
             }
 
             _ => continue,
         };
-        // The open calls may hold all room in the channel, and only this loop polls them. The node asks again.
+        // Waiting for room in the channel would delay all other messages. The node asks again.
         let _ = link.out.try_send((Some(from), frame::encode(&answer)));
     }
 }
@@ -248,14 +247,14 @@ pub(crate) fn encode_report(report: DirectReport) -> Bytes {
 }
 
 /// Returns the bytes of a call, or of its answer.
-pub(crate) fn encode_call(message: calls::Message) -> Bytes {
+pub(super) fn encode_call(message: calls::Message) -> Bytes {
     frame::encode(&Message::Call(message))
 }
 
 /// Returns the answer to a blank node. If the node must be registered first, returns that plan as
 /// the error.
-fn admit(router: &RouterState, founders: &Founders, from: NodeId, start: Started) -> Result<Message, Option<Plan>> {
-    let view = router.view();
+fn admit(cluster: &Cluster, founders: &Founders, from: NodeId, start: Started) -> Result<Message, Option<Plan>> {
+    let view = cluster.view();
     match (plan::register(&view, from, &start, &[]), founders.get(&from)) {
         (Registration::Refused(why), _) => Ok(Message::Never(start, why)),
         // A founder registers itself once it has the catalog. If it is registered and blank, its
@@ -263,7 +262,7 @@ fn admit(router: &RouterState, founders: &Founders, from: NodeId, start: Started
         (Registration::Unknown, Some(disk)) if *disk == start.disk => Ok(Message::Found(founders.clone())),
         (_, Some(_)) => Ok(Message::Never(start, plan::another_disk(from))),
         (Registration::Done, None) => {
-            identity::current(router).founding.map(|founding| Message::Join(start, founding)).ok_or(None)
+            identity::current(cluster).founding.map(|founding| Message::Join(start, founding)).ok_or(None)
         }
         (Registration::Due(plan), None) => Err(Some(plan)),
         (Registration::Unknown, None) => Err(None),
@@ -271,12 +270,12 @@ fn admit(router: &RouterState, founders: &Founders, from: NodeId, start: Started
 }
 
 /// Returns whether this node knows no leader of the catalog's group, or is not a member of it.
-fn has_no_leader(router: &RouterState) -> bool {
-    let group = router.strong.group(NamespaceId::SYSTEM, Epoch::FIRST);
-    let me = router.config.me;
+fn has_no_leader(cluster: &Cluster) -> bool {
+    let group = cluster.strong.group(NamespaceId::SYSTEM, Epoch::FIRST);
+    let me = cluster.config.me;
     group.is_none_or(|group| group.leader.is_none() || !(group.voters.contains(&me) || group.learners.contains(&me)))
 }
 
-fn disconnected(router: &RouterState) -> Error {
-    Error::Unavailable { node: router.config.me, why: "the connections to the other nodes have ended".into() }
+fn disconnected(cluster: &Cluster) -> Error {
+    Error::Unavailable { node: cluster.config.me, why: "the connections to the other nodes have ended".into() }
 }

@@ -11,13 +11,12 @@ use duet_proto::{
 };
 use tokio::time::{Instant, sleep};
 
+use super::{Cluster, PLAN_TIMEOUT};
 use crate::{
     catalog::{
         Key, View,
         plan::{Goal, Plan},
     },
-    replicas::reconcile::PLAN_TIMEOUT,
-    state::RouterState,
     upgrade::barrier::has_audit_log,
 };
 
@@ -27,20 +26,32 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub(crate) const ENTRIES_AT_ONCE: usize = 256;
 
 /// Executes a plan of the reconciler. Returns false if the view was behind.
-pub(crate) async fn execute(router: &RouterState, plan: &Plan, deadline: Instant) -> Result<bool, Error> {
-    match transaction(router, plan, None) {
-        Some(op) => router.catalog.commit(op, deadline).await,
+pub(crate) async fn execute(cluster: &Cluster, plan: &Plan, deadline: Instant) -> Result<bool, Error> {
+    match transaction(cluster, plan, None) {
+        Some(op) => cluster.catalog.commit(op, deadline).await,
         None => Ok(true),
+    }
+}
+
+/// Executes a plan. Returns false if it failed. The next comparison with the catalog then shows
+/// what to do.
+pub(crate) async fn try_once(cluster: &Cluster, plan: &Plan) -> bool {
+    match execute(cluster, plan, Instant::now() + PLAN_TIMEOUT).await {
+        Ok(held) => held,
+        Err(error) => {
+            tracing::debug!(%error, "a change of the catalog has failed and will be tried again");
+            false
+        }
     }
 }
 
 /// Returns the transaction of a plan with its entry, or `None` if there is nothing to change. `asked` is the request of a
 /// client. Without one, this node takes a step of its own.
-pub(crate) fn transaction(router: &RouterState, plan: &Plan, asked: Option<(&Requester, &Admin)>) -> Option<Op> {
+pub(super) fn transaction(cluster: &Cluster, plan: &Plan, asked: Option<(&Requester, &Admin)>) -> Option<Op> {
     let op = plan.transaction()?;
-    let view = router.view();
+    let view = cluster.view();
     planted_bug!(
-        router,
+        cluster,
         ChangesWithoutEntry,
         if asked.is_some() {
             return Some(op);
@@ -50,7 +61,7 @@ pub(crate) fn transaction(router: &RouterState, plan: &Plan, asked: Option<(&Req
     if !has_audit_log(&view) {
         return Some(op);
     }
-    let Some((requester, admin)) = asked else { return with_entries(plan, vec![own_step(router, &view, plan)]) };
+    let Some((requester, admin)) = asked else { return with_entries(plan, vec![own_step(cluster, &view, plan)]) };
 
     // The deletion of a cluster's user also changes the rights tables of namespaces.
     let changed = plan.keys().find_map(|key| match Key::decode(key)? {
@@ -58,58 +69,53 @@ pub(crate) fn transaction(router: &RouterState, plan: &Plan, asked: Option<(&Req
         _ => None,
     });
     let name = admin.namespace().or(changed);
-    let event = |(action, detail)| AuditEvent { detail, ..router.gate().event(requester, name, action) };
+    let event = |(action, detail)| AuditEvent { detail, ..cluster.gate().event(requester, name, action) };
     with_entries(plan, actions(&view, admin).into_iter().map(event).collect())
 }
 
-fn own_step(router: &RouterState, view: &View, plan: &Plan) -> AuditEvent {
+fn own_step(cluster: &Cluster, view: &View, plan: &Plan) -> AuditEvent {
     let (name, action) = match plan.keys().next().and_then(|key| Key::decode(key)) {
         Some(Key::Namespace(name) | Key::Predecessor(name)) => (Some(name), "report replica"),
         Some(Key::Revision(id)) => (view.by_id.get(&id).cloned(), "report replica"),
         Some(Key::Level) => (None, "advance level"),
         _ => (None, "register node"),
     };
-    router.gate().event(&Requester::node(router.config.me), name.as_ref(), action)
+    cluster.gate().event(&Requester::node(cluster.config.me), name.as_ref(), action)
 }
 
 /// Returns the entry for a decision of this node.
-pub(crate) fn own_event(
-    router: &RouterState,
-    name: Option<&NamespaceName>,
-    action: &str,
-    detail: String,
-) -> AuditEvent {
-    AuditEvent { detail: Some(detail), ..router.gate().event(&Requester::node(router.config.me), name, action) }
+pub(crate) fn own_event(cluster: &Cluster, name: Option<&NamespaceName>, action: &str, detail: String) -> AuditEvent {
+    AuditEvent { detail: Some(detail), ..cluster.gate().event(&Requester::node(cluster.config.me), name, action) }
 }
 
 /// Executes a plan together with its entry. Returns whether it has changed the catalog.
-pub(crate) async fn execute_as(router: &RouterState, plan: &Plan, event: AuditEvent) -> Result<bool, Error> {
+pub(crate) async fn execute_as(cluster: &Cluster, plan: &Plan, event: AuditEvent) -> Result<bool, Error> {
     let Some(op) = with_entries(plan, vec![event]) else { return Ok(false) };
-    router.catalog.commit(op, Instant::now() + PLAN_TIMEOUT).await
+    cluster.catalog.commit(op, Instant::now() + PLAN_TIMEOUT).await
 }
 
 /// Plans a change on the latest catalog and executes it with its entry, until it holds.
 pub(crate) async fn change(
-    router: &RouterState,
+    cluster: &Cluster,
     event: AuditEvent,
     deadline: Instant,
     mut plan: impl FnMut(&View) -> Result<Plan, Error>,
 ) -> Result<(), Error> {
-    change_in_steps(router, deadline, |view| Ok((plan(view)?, event.clone()))).await
+    change_in_steps(cluster, deadline, |view| Ok((plan(view)?, event.clone()))).await
 }
 
 /// Like [`change`], with an entry of its own for each transaction.
 pub(crate) async fn change_in_steps(
-    router: &RouterState,
+    cluster: &Cluster,
     deadline: Instant,
     mut step: impl FnMut(&View) -> Result<(Plan, AuditEvent), Error>,
 ) -> Result<(), Error> {
-    let _turn = router.catalog.turn().await;
+    let _turn = cluster.catalog.turn().await;
     loop {
-        router.catalog.refresh(deadline).await?;
-        let (plan, event) = step(&router.view())?;
+        cluster.catalog.refresh(deadline).await?;
+        let (plan, event) = step(&cluster.view())?;
         let Some(op) = with_entries(&plan, vec![event]) else { return Ok(()) };
-        if router.catalog.commit(op, deadline).await? && plan.goal != Goal::Again {
+        if cluster.catalog.commit(op, deadline).await? && plan.goal != Goal::Again {
             return Ok(());
         }
     }
@@ -150,12 +156,12 @@ fn with_entries(plan: &Plan, mut events: Vec<AuditEvent>) -> Option<Op> {
 }
 
 /// Appends the refusals of this node's gate to the log. Runs until the router ends.
-pub(crate) async fn write_refusals(router: &RouterState) -> Error {
+pub(crate) async fn write_refusals(cluster: &Cluster) -> Error {
     loop {
-        for events in router.gate().refusals().await.chunks(ENTRIES_AT_ONCE) {
+        for events in cluster.gate().refusals().await.chunks(ENTRIES_AT_ONCE) {
             let op = entries(events);
             loop {
-                let written = router.catalog.commit(op.clone(), Instant::now() + PLAN_TIMEOUT).await;
+                let written = cluster.catalog.commit(op.clone(), Instant::now() + PLAN_TIMEOUT).await;
                 sleep(PAUSE).await;
                 match written {
                     Ok(_) => break,

@@ -1,4 +1,7 @@
 //! Calls between the routers of two nodes. A call can be lost, so each one has a deadline.
+//!
+//! The answers need other rooms. So the questions wait in a queue for [`answers`](crate::answers), also those that a node asks
+//! itself.
 
 use std::{
     collections::BTreeMap,
@@ -7,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_engine_eventual::Frontier;
-use duet_proto::{Boot, ConflictId, Epoch, EpochId, Hlc, NamespaceId, NamespaceName, NodeId};
+use duet_proto::{Boot, ConflictId, Epoch, Hlc, NamespaceId, NamespaceName, NodeId, limits};
 use duet_store::conflicts::Listed;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -16,13 +19,8 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::admission;
-use crate::{
-    placement::survey::{self, Inventory},
-    rescue::recovery::{self, Remains},
-    serve::conflicts::{self, Version},
-    state::RouterState,
-};
+use super::{Cluster, admission};
+use crate::{placement::survey::Inventory, rescue::recovery::Remains, serve::conflicts::Version};
 
 /// The id of a call. An answer to an earlier start of the node must fit none.
 type CallId = (Boot, u64);
@@ -67,8 +65,19 @@ pub(crate) enum Reply {
     Version(Epoch, u64),
 }
 
+/// A question that waits for the answer of this node.
+pub(crate) struct Asked {
+    pub(crate) question: Question,
+    pub(crate) caller: Caller,
+}
+
+/// The receiver of an answer.
+pub(crate) struct Caller(NodeId, Option<CallId>);
+
 /// The calls of this node that wait for answers.
 pub(crate) struct Calls {
+    me: NodeId,
+    asked: mpsc::Sender<Asked>,
     out: mpsc::WeakSender<(Option<NodeId>, Bytes)>,
     next: AtomicU64,
     waiting: Mutex<BTreeMap<(CallId, NodeId), oneshot::Sender<Reply>>>,
@@ -84,26 +93,48 @@ impl Drop for OpenCall<'_> {
 }
 
 impl Calls {
-    pub(crate) fn new(out: &mpsc::Sender<(Option<NodeId>, Bytes)>) -> Calls {
-        Calls { out: out.downgrade(), next: AtomicU64::new(0), waiting: Mutex::default() }
+    /// Returns the calls, and the questions that this node gets.
+    pub(super) fn new(me: NodeId, out: &mpsc::Sender<(Option<NodeId>, Bytes)>) -> (Calls, mpsc::Receiver<Asked>) {
+        let (asked, questions) = mpsc::channel(limits::IN_FLIGHT);
+        (Calls { me, asked, out: out.downgrade(), next: AtomicU64::new(0), waiting: Mutex::default() }, questions)
+    }
+
+    /// Handles a message. A question beyond the limit is lost, like any other call.
+    pub(super) fn receive(&self, from: NodeId, message: Message) {
+        match message {
+            Message::Question(id, question) => {
+                drop(self.asked.try_send(Asked { question, caller: Caller(from, id) }))
+            }
+            Message::Answer(id, reply) => {
+                if let Some((caller, reply)) = self.waiting.lock().remove(&(id, from)).zip(reply) {
+                    let _ = caller.send(reply);
+                }
+            }
+        }
+    }
+
+    /// Sends the answer to a question, if its caller waits for one.
+    pub(crate) async fn reply(&self, Caller(node, id): Caller, reply: Option<Reply>) {
+        if let Some(id) = id {
+            self.send(node, Message::Answer(id, reply)).await;
+        }
     }
 
     async fn send(&self, to: NodeId, message: Message) {
-        if let Some(out) = self.out.upgrade() {
+        if to == self.me {
+            self.receive(to, message);
+        } else if let Some(out) = self.out.upgrade() {
             let _ = out.send((Some(to), admission::encode_call(message))).await;
         }
     }
 }
 
 /// Asks a node, which may be this one.
-pub(crate) async fn ask(router: &RouterState, to: NodeId, question: Question, deadline: Instant) -> Option<Reply> {
+pub(crate) async fn ask(cluster: &Cluster, to: NodeId, question: Question, deadline: Instant) -> Option<Reply> {
     let call = async {
-        if to == router.config.me {
-            return Box::pin(answer(router, question)).await;
-        }
-        let calls = &router.calls;
+        let calls = &cluster.calls;
         let (reply, answer) = oneshot::channel();
-        let id = (router.config.start.boot, calls.next.fetch_add(1, Ordering::Relaxed));
+        let id = (cluster.config.start.boot, calls.next.fetch_add(1, Ordering::Relaxed));
         let _open = OpenCall(calls, (id, to));
         calls.waiting.lock().insert((id, to), reply);
         calls.send(to, Message::Question(Some(id), question)).await;
@@ -112,58 +143,12 @@ pub(crate) async fn ask(router: &RouterState, to: NodeId, question: Question, de
     timeout_at(deadline, call).await.ok()?
 }
 
-/// Returns whether a node answers. An empty transfer is a question without an effect, which every build knows.
-pub(crate) async fn answers(router: &RouterState, node: NodeId, deadline: Instant) -> bool {
-    ask(router, node, Question::Transfer(Vec::new()), deadline).await.is_some()
+/// Returns whether a node answers. An empty transfer is a question without an effect.
+pub(crate) async fn answers(cluster: &Cluster, node: NodeId, deadline: Instant) -> bool {
+    ask(cluster, node, Question::Transfer(Vec::new()), deadline).await.is_some()
 }
 
 /// Like [`ask`], without an answer.
-pub(crate) async fn notify(router: &RouterState, to: NodeId, question: Question) {
-    if to == router.config.me {
-        answer(router, question).await;
-    } else {
-        router.calls.send(to, Message::Question(None, question)).await;
-    }
-}
-
-/// Handles a message of another node.
-pub(crate) async fn receive(router: &RouterState, from: NodeId, message: Message) {
-    match message {
-        Message::Question(id, question) => {
-            if let (reply, Some(id)) = (answer(router, question).await, id) {
-                router.calls.send(from, Message::Answer(id, reply)).await;
-            }
-        }
-        Message::Answer(id, reply) => {
-            if let Some((caller, reply)) = router.calls.waiting.lock().remove(&(id, from)).zip(reply) {
-                let _ = caller.send(reply);
-            }
-        }
-    }
-}
-
-async fn answer(router: &RouterState, question: Question) -> Option<Reply> {
-    match question {
-        Question::Survey => survey::inventory(router).await.map(Reply::Inventory),
-        Question::Remains => Some(Reply::Remains(recovery::remains(router).await.ok()?.into())),
-        Question::Waiting(name) => Some(Reply::Waiting(router.outboxes.waiting(&name))),
-        Question::Version(id) => {
-            router.view().by_id(id).map(|(_, record)| Reply::Version(record.epoch, record.version))
-        }
-        Question::Transfer(groups) => {
-            for (namespace, epoch, to) in groups {
-                // The next survey shows whether it has worked.
-                let _ = router.strong.transfer(namespace, epoch, to).await;
-            }
-            Some(Reply::Done)
-        }
-        Question::Frontier(namespace, epoch) => {
-            router.eventual.frontier(EpochId { namespace, epoch }).map(Reply::Frontier)
-        }
-        Question::FrontierAfter(namespace, epoch, time) => {
-            router.eventual.frontier_after(EpochId { namespace, epoch }, time).await.map(Reply::Frontier)
-        }
-        Question::OfferConflicts(id, offered) => conflicts::wanted(router, id, offered).await.map(Reply::Wanted),
-        Question::TakeConflicts(id, entries) => conflicts::take(router, id, entries).await.map(|()| Reply::Done),
-    }
+pub(crate) async fn notify(cluster: &Cluster, to: NodeId, question: Question) {
+    cluster.calls.send(to, Message::Question(None, question)).await;
 }

@@ -10,17 +10,13 @@ use duet_proto::{
 };
 use tokio::time::Instant;
 
-use super::{audit, monitor};
-use crate::{
-    catalog::{
-        View,
-        plan::{
-            Plan,
-            enrolment::{self as plans, Newcomer},
-        },
+use super::{Cluster, LATER, PLAN_TIMEOUT, audit, monitor};
+use crate::catalog::{
+    View,
+    plan::{
+        Plan,
+        enrolment::{self as plans, Newcomer},
     },
-    replicas::reconcile::{LATER, PLAN_TIMEOUT},
-    state::RouterState,
 };
 
 /// The time for the catalog's answer about a key that this node does not know yet.
@@ -29,7 +25,7 @@ const LOOKUP_TIME: Duration = Duration::from_secs(1);
 /// The invitations and enrolled keys of a cluster.
 #[derive(Clone, Copy)]
 pub struct KeyRegistry<'a> {
-    pub(crate) router: &'a RouterState,
+    pub(crate) cluster: &'a Cluster,
 }
 
 impl KeyRegistry<'_> {
@@ -38,8 +34,8 @@ impl KeyRegistry<'_> {
     /// # Errors
     /// The refusal, or the reason why the catalog cannot be read.
     pub async fn check(self, newcomer: &Newcomer, deadline: Instant) -> Result<(), Error> {
-        self.router.catalog.refresh(deadline).await?;
-        self.plan(&self.router.view(), newcomer).map(drop)
+        self.cluster.catalog.refresh(deadline).await?;
+        self.plan(&self.cluster.view(), newcomer).map(drop)
     }
 
     /// Uses an invitation, and returns the identity that it gives.
@@ -47,7 +43,7 @@ impl KeyRegistry<'_> {
     /// # Errors
     /// Those of [`KeyRegistry::check`], and an unknown outcome. A retry with the same key is safe.
     pub async fn enrol(self, newcomer: &Newcomer, from: SocketAddr, deadline: Instant) -> Result<KeyOwner, Error> {
-        audit::change_in_steps(self.router, deadline, |view| {
+        audit::change_in_steps(self.cluster, deadline, |view| {
             let (plan, owner) = self.plan(view, newcomer)?;
             let detail = format!("{}: {}", newcomer.invitation.id(), describe(newcomer.key, &owner));
             Ok((plan, self.event(Some(from), "use invitation", detail)))
@@ -61,23 +57,23 @@ impl KeyRegistry<'_> {
     /// # Errors
     /// If the key is unknown or revoked, or its node was removed.
     pub async fn owner(self, key: Fingerprint) -> Result<KeyOwner, Error> {
-        let router = self.router;
-        if !router.view().enrolled.contains_key(&key) {
-            router.catalog.refresh(Instant::now() + LOOKUP_TIME + router.catalog.margin()).await?;
+        let cluster = self.cluster;
+        if !cluster.view().enrolled.contains_key(&key) {
+            cluster.catalog.refresh(Instant::now() + LOOKUP_TIME + cluster.catalog.margin()).await?;
         }
 
-        let view = router.view();
+        let view = cluster.view();
         let refuse =
             |why| Error::InvalidRequest { why: format!("the key {} {why}; ask for an invitation", key.id()) };
         let known = &view.enrolled.get(&key).ok_or_else(|| refuse("is unknown to this cluster"))?.record;
-        planted_bug!(router, RevokedKeysRenew, return Ok(known.owner.clone()));
+        planted_bug!(cluster, RevokedKeysRenew, return Ok(known.owner.clone()));
         if plans::is_refused(&view, known) { Err(refuse("was revoked")) } else { Ok(known.owner.clone()) }
     }
 
     /// Enters a refused request into the audit log.
     pub fn note_refusal(self, from: SocketAddr, action: &str, error: &Error) {
         let event = || self.event(Some(from), action, error.to_string());
-        self.router.gate().note(&self.requester(Some(from)), None, error.code(), event);
+        self.cluster.gate().note(&self.requester(Some(from)), None, error.code(), event);
     }
 
     /// Enrols the key of this node, unless the catalog has it with this authority.
@@ -85,7 +81,7 @@ impl KeyRegistry<'_> {
     /// # Errors
     /// If the catalog cannot be changed now.
     pub async fn note_own_key(self, key: Fingerprint, signs_for: Option<Fingerprint>) -> Result<(), Error> {
-        let id = self.router.config.me;
+        let id = self.cluster.config.me;
         let detail = describe(key, &KeyOwner::Node { id, signs_for, forgets: None });
         self.note(detail, |view, now_ms| plans::note_node_key(view, id, key, signs_for, now_ms)).await
     }
@@ -102,26 +98,26 @@ impl KeyRegistry<'_> {
     /// Returns the signers.
     #[must_use]
     pub fn signers(self) -> Vec<Signer> {
-        plans::signers(&self.router.view())
+        plans::signers(&self.cluster.view())
     }
 
     /// Tells the keys that must get no connection as clients: at once, and after each change. It never ends.
     pub async fn follow_refused(self, mut refuse: impl FnMut(BTreeSet<Fingerprint>)) -> std::convert::Infallible {
         loop {
-            let view = self.router.view();
+            let view = self.cluster.view();
             let refused = view.enrolled.iter().filter(|(_, entry)| plans::is_refused(&view, &entry.record));
             refuse(refused.map(|(key, _)| *key).collect());
 
             let has_changed = |now: &View| now.enrolled != view.enrolled || now.nodes != view.nodes;
-            self.router.catalog.view.until(Instant::now() + 60 * LATER, has_changed).await;
+            self.cluster.catalog.view.until(Instant::now() + 60 * LATER, has_changed).await;
         }
     }
 
     /// Returns the answer to a request of an administrator that has run.
     pub(crate) fn answer(self, request: &EnrolmentAdmin) -> Enrolments {
-        let view = self.router.view();
+        let view = self.cluster.view();
         let clients = plans::clients(&view).take_while(|_| *request == EnrolmentAdmin::List);
-        let now_ms = self.router.clock.now_ms();
+        let now_ms = self.cluster.clock.now_ms();
         let invitations = view.invitations.iter();
         Enrolments {
             now_ms,
@@ -135,33 +131,33 @@ impl KeyRegistry<'_> {
     }
 
     fn plan(self, view: &View, newcomer: &Newcomer) -> Result<(Plan, KeyOwner), Error> {
-        let router = self.router;
-        let mut now_ms = router.clock.now_ms();
-        planted_bug!(router, InvitationsLast, now_ms = 0);
-        plans::enrol(view, newcomer, now_ms, &monitor::away(router, view))
+        let cluster = self.cluster;
+        let mut now_ms = cluster.clock.now_ms();
+        planted_bug!(cluster, InvitationsLast, now_ms = 0);
+        plans::enrol(view, newcomer, now_ms, &monitor::away(cluster, view))
     }
 
     async fn note(self, detail: String, plan: impl Fn(&View, u64) -> Plan) -> Result<(), Error> {
-        let router = self.router;
-        let plan = |view: &View| plan(view, router.clock.now_ms());
-        if plan(&router.view()).transaction().is_none() {
+        let cluster = self.cluster;
+        let plan = |view: &View| plan(view, cluster.clock.now_ms());
+        if plan(&cluster.view()).transaction().is_none() {
             return Ok(());
         }
-        if !router.registration.is_registered() {
-            return Err(Error::Unavailable { node: router.config.me, why: "the catalog lacks this start".into() });
+        if !cluster.registration.is_registered() {
+            return Err(Error::Unavailable { node: cluster.config.me, why: "the catalog lacks this start".into() });
         }
 
         let deadline = Instant::now() + PLAN_TIMEOUT;
-        router.barrier.pass(&router.catalog, deadline).await?;
-        audit::change(router, self.event(None, "enrol key", detail), deadline, |view| Ok(plan(view))).await
+        cluster.barrier.pass(&cluster.catalog, deadline).await?;
+        audit::change(cluster, self.event(None, "enrol key", detail), deadline, |view| Ok(plan(view))).await
     }
 
     fn requester(self, address: Option<SocketAddr>) -> Requester {
-        Requester { address, ..Requester::node(self.router.config.me) }
+        Requester { address, ..Requester::node(self.cluster.config.me) }
     }
 
     fn event(self, from: Option<SocketAddr>, action: &str, detail: String) -> AuditEvent {
-        AuditEvent { detail: Some(detail), ..self.router.gate().event(&self.requester(from), None, action) }
+        AuditEvent { detail: Some(detail), ..self.cluster.gate().event(&self.requester(from), None, action) }
     }
 }
 

@@ -10,7 +10,7 @@ use duet_proto::{
 use duet_store::{Batch, Start, StoreError, founding_batch};
 use parking_lot::Mutex;
 
-use crate::state::RouterState;
+use super::Cluster;
 
 /// The founding that this node has stored when it was admitted.
 pub(crate) struct StoredFounding(Mutex<Option<Founding>>);
@@ -22,31 +22,31 @@ impl StoredFounding {
 }
 
 /// Binds this node to a cluster, together with `batch`. It has no replica yet, so no other cluster has changed one.
-pub(crate) async fn bind(router: &RouterState, founding: Founding, mut batch: Batch) -> Result<(), StoreError> {
+pub(super) async fn bind(cluster: &Cluster, founding: Founding, mut batch: Batch) -> Result<(), StoreError> {
     batch.append(founding_batch(&founding)?);
-    router.committer.submit(batch).await?;
-    *router.founding.0.lock() = Some(founding);
-    publish(router);
+    cluster.committer.submit(batch).await?;
+    *cluster.founding.0.lock() = Some(founding);
+    publish(cluster);
     Ok(())
 }
 
 /// Tells the transport what this node knows of its cluster.
-pub(crate) fn publish(router: &RouterState) {
-    let mut identity = current(router);
-    planted_bug!(router, NameIsIdentity, identity = ClusterIdentity::default());
-    if let Some(node) = router.monitor.sensors.get() {
+pub(crate) fn publish(cluster: &Cluster) {
+    let mut identity = current(cluster);
+    planted_bug!(cluster, NameIsIdentity, identity = ClusterIdentity::default());
+    if let Some(node) = cluster.monitor.sensors.get() {
         node.belong_to(&identity);
     }
 }
 
 /// Returns the identity. Releases up to 0.3.0 have left it in the list of founders, or in the catalog.
-pub(crate) fn current(router: &RouterState) -> ClusterIdentity {
-    let view = router.view();
+pub(super) fn current(cluster: &Cluster) -> ClusterIdentity {
+    let view = cluster.view();
     let started = view.nodes.iter().filter(|(_, entry)| entry.record.boot > Boot(0));
     let mut disks = BTreeMap::from_iter(started.map(|(node, entry)| (*node, entry.record.disk)));
 
-    let stored = router.founding.0.lock().clone();
-    let of_founders = || router.config.start.founders.as_ref().map(Founding::from);
+    let stored = cluster.founding.0.lock().clone();
+    let of_founders = || cluster.config.start.founders.as_ref().map(Founding::from);
     let of_catalog = || {
         let founders = &view.namespace(&NamespaceName::system())?.record.initial;
         Some(Founding(founders.iter().map(|node| (*node, disks.get(node).copied())).collect()))

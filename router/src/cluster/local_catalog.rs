@@ -71,7 +71,7 @@ impl LocalCatalog {
     }
 
     /// Waits for the turn of a client.
-    pub(crate) async fn turn_of(&self, requester: &Requester) -> (Option<MutexGuard<'_, ()>>, MutexGuard<'_, ()>) {
+    pub(super) async fn turn_of(&self, requester: &Requester) -> (Option<MutexGuard<'_, ()>>, MutexGuard<'_, ()>) {
         let among_tenants = if requester.rules_cluster() { None } else { Some(self.tenants.lock().await) };
         (among_tenants, self.turn().await)
     }

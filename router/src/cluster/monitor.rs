@@ -13,11 +13,10 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
+use super::{Cluster, LATER};
 use crate::{
     catalog::{NodePlacement, View},
     placement::{Health, Node, Nodes, outage},
-    replicas::reconcile::LATER,
-    state::RouterState,
 };
 
 /// A node gets replicas and leaders when it has answered for this long. One that keeps restarting gets none.
@@ -85,67 +84,70 @@ impl Monitor {
 }
 
 /// Watches the other nodes, and tells gossip about this one. Runs until the router ends.
-pub(crate) async fn run(router: &RouterState) -> Error {
-    let mut machine = MachineGossip { zone: router.config.site.zone.clone(), ..MachineGossip::default() };
+pub(crate) async fn run(cluster: &Cluster) -> Error {
+    let mut machine = MachineGossip { zone: cluster.config.site.zone.clone(), ..MachineGossip::default() };
     let mut next_sample = Instant::now();
     loop {
-        if let Some(sensors) = router.monitor.sensors.get() {
+        if let Some(sensors) = cluster.monitor.sensors.get() {
             if next_sample <= Instant::now() {
                 next_sample = Instant::now() + LOAD_SAMPLE;
                 machine.free = sensors.free();
-                machine.load = router.monitor.sample(sensors.requests());
-                *router.monitor.machine.lock() = Some(machine.clone());
+                machine.load = cluster.monitor.sample(sensors.requests());
+                *cluster.monitor.machine.lock() = Some(machine.clone());
             }
-            let view = router.view();
-            router.eventual.set_gossip(router.config.peers(&view).into_keys().collect(), machine.clone());
-            let silent = nodes(router, &view).values().filter(|node| node.is_silent()).count();
-            router.metrics.count(|metrics| metrics.silent_nodes = silent as u64);
+            let view = cluster.view();
+            cluster.eventual.set_gossip(cluster.config.peers(&view).into_keys().collect(), machine.clone());
+            let silent = nodes(cluster, &view).values().filter(|node| node.is_silent()).count();
+            cluster.metrics.count(|metrics| metrics.silent_nodes = silent as u64);
         }
         sleep(LATER).await;
     }
 }
 
 /// Returns the nodes of the cluster to which this one has no connection.
-pub(crate) fn away(router: &RouterState, view: &View) -> Vec<NodeId> {
-    let Some(connected) = router.monitor.sensors.get().map(|sensors| sensors.connected()) else { return Vec::new() };
+pub(crate) fn away(cluster: &Cluster, view: &View) -> Vec<NodeId> {
+    let Some(connected) = cluster.monitor.sensors.get().map(|sensors| sensors.connected()) else { return Vec::new() };
     view.active()
         .map(|(node, _)| node)
-        .filter(|node| *node != router.config.me && !connected.contains(node))
+        .filter(|node| *node != cluster.config.me && !connected.contains(node))
         .collect()
 }
 
 /// Returns whether a node has been silent for a while, and still is.
-pub(crate) fn is_gone(router: &RouterState, node: NodeId) -> bool {
-    let monitor = &router.monitor;
+pub(crate) fn is_gone(cluster: &Cluster, node: NodeId) -> bool {
+    let monitor = &cluster.monitor;
     let was_silent =
         monitor.sightings.lock().get(&node).is_some_and(|last| last.silent && last.since.elapsed() >= GONE_AFTER);
     was_silent && monitor.sensors.get().is_some_and(|sensors| !sensors.connected().contains(&node))
 }
 
 /// Notes which nodes are silent now, and returns all nodes for the planner.
-pub(crate) fn nodes(router: &RouterState, view: &View) -> Nodes {
-    let away = away(router, view);
+pub(crate) fn nodes(cluster: &Cluster, view: &View) -> Nodes {
+    let away = away(cluster, view);
     let replicas = view.replicas();
     let now = Instant::now();
-    let mut sightings = router.monitor.sightings.lock();
+    let mut sightings = cluster.monitor.sightings.lock();
     sightings.retain(|node, _| view.is_active(*node));
     let mut nodes = Nodes::new();
     for id in view.started() {
-        let (alive, machine) = router.eventual.heard_of(id);
+        let (alive, machine) = cluster.eventual.heard_of(id);
         let boot = view.nodes[&id].record.boot;
         let silent = away.contains(&id) && !alive;
         let unchanged = sightings.remove(&id).filter(|last| (last.boot, last.silent) == (boot, silent));
         let sighting = unchanged.unwrap_or(Sighting { boot, silent, since: now, outside_outage: now });
         let health = match silent {
-            true if now - sighting.outside_outage >= router.config.dead_after => Health::Dead,
+            true if now - sighting.outside_outage >= cluster.config.dead_after => Health::Dead,
             true => Health::Silent,
-            false if now - sighting.since < STEADY_AFTER.min(router.config.dead_after / 2) => Health::Unsteady,
+            false if now - sighting.since < STEADY_AFTER.min(cluster.config.dead_after / 2) => Health::Unsteady,
             false => Health::Live,
         };
         sightings.insert(id, sighting);
         let NodePlacement { mut site, phase } = view.placement_of(id);
-        let machine =
-            if id == router.config.me { router.monitor.machine.lock().clone() } else { machine.filter(|_| !silent) };
+        let machine = if id == cluster.config.me {
+            cluster.monitor.machine.lock().clone()
+        } else {
+            machine.filter(|_| !silent)
+        };
         let (free, load) = machine.as_ref().map(|machine| (machine.free, machine.load)).unzip();
         // The catalog keeps the zone of a silent node. It learns a new one only with a quorum.
         site.zone = site.zone.or(machine.and_then(|machine| machine.zone));
@@ -160,9 +162,10 @@ pub(crate) fn nodes(router: &RouterState, view: &View) -> Nodes {
 }
 
 /// Returns the nodes as clients see them.
-pub(crate) fn describe(router: &RouterState, nodes: &Nodes) -> Vec<NodeFacts> {
-    let voters = router.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).map(|group| group.voters).unwrap_or_default();
-    let sightings = router.monitor.sightings.lock();
+pub(crate) fn describe(cluster: &Cluster, nodes: &Nodes) -> Vec<NodeFacts> {
+    let voters =
+        cluster.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).map(|group| group.voters).unwrap_or_default();
+    let sightings = cluster.monitor.sightings.lock();
     let facts = |(id, node): (&NodeId, &Node)| NodeFacts {
         id: *id,
         site: node.site.clone(),

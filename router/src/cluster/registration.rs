@@ -28,7 +28,7 @@ impl Registration {
     }
 
     /// Records that the catalog contains this start of the node.
-    pub(crate) fn set_registered(&self) {
+    pub(super) fn set_registered(&self) {
         self.registered.send_replace(true);
     }
 

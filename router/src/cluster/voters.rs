@@ -6,27 +6,25 @@ use duet_engine_strong::{GroupInfo, MembersChange, Membership};
 use duet_proto::{Boot, Epoch, Error, NamespaceId, NamespaceName, NodeId, NodePhase};
 use tokio::time::{Instant, sleep};
 
-use super::{audit, monitor};
+use super::{Cluster, LATER, PLAN_TIMEOUT, SOON, audit, monitor};
 use crate::{
     catalog::{View, plan},
     placement::choose_voters,
-    replicas::reconcile::{LATER, PLAN_TIMEOUT, SOON},
-    state::RouterState,
 };
 
 /// The time from the loss of a node's vote until its removal is committed, roughly.
 const REMOVAL_TIME: Duration = Duration::from_millis(300);
 
 /// Takes the steps that are due whenever this node leads the catalog. Runs until the router ends.
-pub(crate) async fn run(router: &RouterState) -> Error {
+pub(crate) async fn run(cluster: &Cluster) -> Error {
     loop {
-        let view = router.view();
-        let step = step(router)
+        let view = cluster.view();
+        let step = step(cluster)
             .await
             .inspect_err(|error| tracing::debug!(%error, "cannot change the members of the catalog's group yet"));
         // During a removal, this node may be about to take over.
         let pause = if step == Ok(MembersChange::Done) && leaving(&view).is_none() { LATER } else { SOON };
-        router
+        cluster
             .catalog
             .view
             .until(Instant::now() + pause, |now| now.nodes != view.nodes || now.placements != view.placements)
@@ -35,39 +33,43 @@ pub(crate) async fn run(router: &RouterState) -> Error {
 }
 
 /// Returns the catalog's group, if this node leads it.
-pub(crate) fn led_group(router: &RouterState) -> Option<GroupInfo> {
-    router.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).filter(|group| group.leader == Some(router.config.me))
+pub(crate) fn led_group(cluster: &Cluster) -> Option<GroupInfo> {
+    cluster.strong.group(NamespaceId::SYSTEM, Epoch::FIRST).filter(|group| group.leader == Some(cluster.config.me))
 }
 
-async fn step(router: &RouterState) -> Result<MembersChange, Error> {
-    let Some(group) = led_group(router).filter(|_| router.view().next.is_some()) else {
+async fn step(cluster: &Cluster) -> Result<MembersChange, Error> {
+    let Some(group) = led_group(cluster).filter(|_| cluster.view().next.is_some()) else {
         return Ok(MembersChange::Done);
     };
-    retire_replaced(router).await?;
-    let wanted = membership(router, &router.view(), &group);
-    if (&wanted.voters, &wanted.learners) == (&group.voters, &group.learners) && leaving(&router.view()).is_none() {
+    retire_replaced(cluster).await?;
+    let wanted = membership(cluster, &cluster.view(), &group);
+    if (&wanted.voters, &wanted.learners) == (&group.voters, &group.learners) && leaving(&cluster.view()).is_none() {
         return Ok(MembersChange::Done);
     }
     // An earlier leader may have proposed to remove a node that an older view would give a vote.
-    router.catalog.refresh(Instant::now() + PLAN_TIMEOUT).await?;
-    let view = router.view();
-    let change = router.strong.set_membership(group.id, membership(router, &view, &group)).await;
+    cluster.catalog.refresh(Instant::now() + PLAN_TIMEOUT).await?;
+    let view = cluster.view();
+    let change = cluster.strong.set_membership(group.id, membership(cluster, &view, &group)).await;
     let change = change.map_err(|error| Error::Changing { namespace: group.name, why: error.to_string() })?;
     if let Some(node) = leaving(&view).filter(|_| change == MembersChange::Done) {
-        let event = audit::own_event(router, None, "complete removal", node.to_string());
-        audit::execute_as(router, &plan::nodes::remove(&view, node)?, event).await?;
+        let event = audit::own_event(cluster, None, "complete removal", node.to_string());
+        audit::execute_as(cluster, &plan::nodes::remove(&view, node)?, event).await?;
     }
     Ok(change)
 }
 
 /// Returns the members that the group should have. Nodes that have never started are left out, because the others would wait.
-fn membership(router: &RouterState, view: &View, group: &GroupInfo) -> Membership {
+fn membership(cluster: &Cluster, view: &View, group: &GroupInfo) -> Membership {
     let all = view.namespace(&NamespaceName::system()).into_iter().flat_map(|entry| entry.record.members.clone());
     // Founders without an entry are about to register themselves.
     let started =
         BTreeSet::from_iter(all.filter(|node| view.nodes.get(node).is_none_or(|entry| entry.record.boot > Boot(0))));
-    let mut voters =
-        choose_voters(&monitor::nodes(router, view), &group.voters, router.config.me, &monitor::away(router, view));
+    let mut voters = choose_voters(
+        &monitor::nodes(cluster, view),
+        &group.voters,
+        cluster.config.me,
+        &monitor::away(cluster, view),
+    );
 
     // They keep their votes. Otherwise the first founder would be the only voter for a moment, and its failure would stop the
     // cluster. A removal cannot count on them: its check of the majority knows only nodes with an entry.
@@ -82,16 +84,16 @@ fn leaving(view: &View) -> Option<NodeId> {
 }
 
 /// Begins to remove the replaced nodes that no namespace needs any more.
-async fn retire_replaced(router: &RouterState) -> Result<(), Error> {
-    let view = router.view();
+async fn retire_replaced(cluster: &Cluster) -> Result<(), Error> {
+    let view = cluster.view();
     for (node, successor) in
         Vec::from_iter(view.placements.keys().filter_map(|node| Some((*node, view.successor(*node)?))))
     {
-        if let Ok(plan) = plan::nodes::request_removal(&view, node, &monitor::away(router, &view)) {
+        if let Ok(plan) = plan::nodes::request_removal(&view, node, &monitor::away(cluster, &view)) {
             audit::execute_as(
-                router,
+                cluster,
                 &plan,
-                audit::own_event(router, None, "remove node", format!("{node}: node {successor} has replaced it")),
+                audit::own_event(cluster, None, "remove node", format!("{node}: node {successor} has replaced it")),
             )
             .await?;
         }
@@ -100,12 +102,17 @@ async fn retire_replaced(router: &RouterState) -> Result<(), Error> {
 }
 
 /// Waits until a node that is leaving has been removed.
-pub(crate) async fn await_removal(router: &RouterState, node: NodeId, deadline: Instant) -> Result<(), Error> {
-    while router.catalog.view.until(deadline.min(Instant::now() + SOON), |view| !view.is_active(node)).await.is_none()
+pub(super) async fn await_removal(cluster: &Cluster, node: NodeId, deadline: Instant) -> Result<(), Error> {
+    while cluster
+        .catalog
+        .view
+        .until(deadline.min(Instant::now() + SOON), |view| !view.is_active(node))
+        .await
+        .is_none()
     {
         // The others may disconnect this node before it learns of its own removal.
-        if node == router.config.me
-            && router
+        if node == cluster.config.me
+            && cluster
                 .strong
                 .group(NamespaceId::SYSTEM, Epoch::FIRST)
                 .is_some_and(|group| !group.voters.contains(&node))

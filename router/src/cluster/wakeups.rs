@@ -15,7 +15,7 @@ pub(crate) struct Wakeups {
 
 impl Wakeups {
     /// Adds namespaces to reconcile.
-    pub(crate) fn mark_dirty(&self, ids: impl IntoIterator<Item = NamespaceId>) {
+    pub(super) fn mark_dirty(&self, ids: impl IntoIterator<Item = NamespaceId>) {
         self.dirty.lock().extend(ids);
         self.work.notify_one();
     }

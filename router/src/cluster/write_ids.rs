@@ -7,7 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 /// The client session of this boot of the node.
 #[derive(Debug)]
-pub(crate) struct WriteIds {
+pub(super) struct WriteIds {
     session: SessionId,
     open: Mutex<Open>,
 }
@@ -22,7 +22,7 @@ impl WriteIds {
     /// A node and its boot counter identify the session, so it needs no random part. The high bits
     /// spell `duet`. A client's random session id starts with them with a probability of 2^-32, and
     /// must then also match the node and the boot.
-    pub(crate) fn new(node: NodeId, boot: Boot) -> WriteIds {
+    pub(super) fn new(node: NodeId, boot: Boot) -> WriteIds {
         let tag = u128::from(u32::from_be_bytes(*b"duet"));
         let session = SessionId(tag << 96 | u128::from(node.0) << 64 | u128::from(boot.0));
         WriteIds { session, open: Mutex::default() }
@@ -30,7 +30,7 @@ impl WriteIds {
 
     /// Returns the next number, which stays in use until it is dropped. `seen` is a log position
     /// that was applied before.
-    pub(crate) fn begin(&self, seen: u64) -> OpenWrite<'_> {
+    pub(super) fn begin(&self, seen: u64) -> OpenWrite<'_> {
         let mut open = self.open();
         open.last += 1;
         let sequence = open.last;
@@ -47,9 +47,9 @@ impl WriteIds {
 
 /// A number in use.
 #[derive(Debug)]
-pub(crate) struct OpenWrite<'a> {
+pub(super) struct OpenWrite<'a> {
     ids: &'a WriteIds,
-    pub(crate) attempt: WriteId,
+    pub(super) attempt: WriteId,
 }
 
 impl Drop for OpenWrite<'_> {

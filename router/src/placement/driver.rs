@@ -13,18 +13,15 @@ use duet_proto::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{Facts, Horizon, Moves, Namespace, Reason, Step, survey};
+use super::{Facts, Horizon, Moves, Namespace, Placer, Reason, Step, survey};
 use crate::{
     catalog::{NamespaceState, View, phase, plan},
     cluster::{
-        audit,
+        Cluster, PLAN_TIMEOUT, audit,
         calls::{self, Question},
-        monitor, voters,
+        engines, monitor, voters,
     },
     placement,
-    replicas::reconcile::PLAN_TIMEOUT,
-    serve::storage,
-    state::RouterState,
 };
 
 /// The pause between two rounds while something moves. It grows with the namespaces, as the cost of a round does.
@@ -36,15 +33,16 @@ const IDLE_FACTOR: u32 = 10;
 const REST: Duration = Duration::from_secs(20);
 
 /// Runs until the router ends.
-pub(crate) async fn run(router: &RouterState) -> Error {
-    let mut driver = Driver { router, transfers: BTreeMap::new() };
+pub(crate) async fn run(placer: &Placer) -> Error {
+    let cluster = &*placer.cluster;
+    let mut driver = Driver { placer, transfers: BTreeMap::new() };
     loop {
-        let view = router.view();
-        let is_due = voters::led_group(router).is_some() && view.unreadable.is_empty() && !view.balance_held;
+        let view = cluster.view();
+        let is_due = voters::led_group(cluster).is_some() && view.unreadable.is_empty() && !view.balance_held;
         let round = if is_due {
             driver.round(&view).await
         } else {
-            router.metrics.count(|metrics| metrics.blocked_moves = 0);
+            cluster.metrics.count(|metrics| metrics.blocked_moves = 0);
             Ok(false)
         };
         let is_busy = round
@@ -54,13 +52,13 @@ pub(crate) async fn run(router: &RouterState) -> Error {
         sleep(pause).await;
         if !is_busy {
             let has_orders = |now: &View| now.balance_held != view.balance_held || now.placements != view.placements;
-            router.catalog.view.until(Instant::now() + IDLE_FACTOR * pause, has_orders).await;
+            cluster.catalog.view.until(Instant::now() + IDLE_FACTOR * pause, has_orders).await;
         }
     }
 }
 
 struct Driver<'a> {
-    router: &'a RouterState,
+    placer: &'a Placer,
     /// The recent transfers of leadership, with their targets.
     transfers: BTreeMap<NamespaceId, (NodeId, Instant)>,
 }
@@ -68,35 +66,40 @@ struct Driver<'a> {
 impl Driver<'_> {
     /// Begins the moves that are due. Returns whether something moves.
     async fn round(&mut self, view: &View) -> Result<bool, Error> {
-        let router = self.router;
-        let mut facts = survey::facts(router, view).await;
+        let placer = self.placer;
+        let mut facts = survey::facts(placer, view).await;
         self.transfers.retain(|_, (_, at)| at.elapsed() < REST);
         for namespace in &mut facts.namespaces {
             namespace.resting |=
                 self.transfers.get(&namespace.record.id).is_some_and(|(to, _)| namespace.leader != Some(*to));
-            planted_bug!(router, FixedMembersMove, namespace.rules.automatic = true);
+            planted_bug!(placer.cluster, FixedMembersMove, namespace.rules.automatic = true);
         }
-        let (facts, mut moves) = plan_moves(router, facts, Horizon::Now).await?;
-        for blocked in take_forgotten(router, view, &mut moves) {
-            forget(router, &blocked).await?;
+        let (facts, mut moves) = plan_moves(&placer.cluster, facts, Horizon::Now).await?;
+        for blocked in take_forgotten(&placer.cluster, view, &mut moves) {
+            forget(&placer.cluster, &blocked).await?;
         }
-        router.metrics.count(|metrics| metrics.blocked_moves = moves.blocked.len() as u64);
+        placer.cluster.metrics.count(|metrics| metrics.blocked_moves = moves.blocked.len() as u64);
         self.transfer(&facts, &moves.leaders).await?;
         for step in &moves.replicas {
             let name = &facts.namespaces[step.namespace].name;
             // Administrators take turns with the driver, whose transactions would otherwise make theirs fail.
-            let _turn = router.catalog.turn().await;
-            let Some(plan) = plan::placement::move_replica(&router.view(), view, name, step, router.clock.now_ms())
-            else {
+            let _turn = placer.cluster.catalog.turn().await;
+            let Some(plan) = plan::placement::move_replica(
+                &placer.cluster.view(),
+                view,
+                name,
+                step,
+                placer.cluster.clock.now_ms(),
+            ) else {
                 continue;
             };
             if step.reason == Reason::StuckSwitch {
-                if audit::execute_as(router, &plan, self.event(&facts, step, "abort switch")).await? {
+                if audit::execute_as(&placer.cluster, &plan, self.event(&facts, step, "abort switch")).await? {
                     tracing::warn!(namespace = %name, reason = %step.reason, "aborted a switch");
                 }
-            } else if audit::execute_as(router, &plan, self.event(&facts, step, "move replica")).await? {
+            } else if audit::execute_as(&placer.cluster, &plan, self.event(&facts, step, "move replica")).await? {
                 tracing::info!(namespace = %name, from = %step.from, to = %step.to, reason = %step.reason, "moving a replica");
-                router.metrics.count(|metrics| metrics.replica_moves += 1);
+                placer.cluster.metrics.count(|metrics| metrics.replica_moves += 1);
             }
         }
         let is_copying = facts.namespaces.iter().any(|namespace| namespace.newcomers().next().is_some());
@@ -105,11 +108,11 @@ impl Driver<'_> {
 
     /// Enters transfers into the audit log, and asks the leaders for them.
     async fn transfer(&mut self, facts: &Facts, steps: &[Step]) -> Result<(), Error> {
-        if steps.is_empty() || self.router.view().balance_held {
+        if steps.is_empty() || self.placer.cluster.view().balance_held {
             return Ok(());
         }
         let events = Vec::from_iter(steps.iter().map(|step| self.event(facts, step, "move leader")));
-        self.router.catalog.commit(audit::entries(&events), Instant::now() + PLAN_TIMEOUT).await?;
+        self.placer.cluster.catalog.commit(audit::entries(&events), Instant::now() + PLAN_TIMEOUT).await?;
         let mut by_leader: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
         for step in steps {
             let record = &facts.namespaces[step.namespace].record;
@@ -117,15 +120,15 @@ impl Driver<'_> {
             self.transfers.insert(record.id, (step.to, Instant::now()));
         }
         for (leader, groups) in by_leader {
-            calls::notify(self.router, leader, Question::Transfer(groups)).await;
+            calls::notify(&self.placer.cluster, leader, Question::Transfer(groups)).await;
         }
-        self.router.metrics.count(|metrics| metrics.leader_moves += steps.len() as u64);
+        self.placer.cluster.metrics.count(|metrics| metrics.leader_moves += steps.len() as u64);
         Ok(())
     }
 
     fn event(&self, facts: &Facts, Step { namespace, from, to, reason }: &Step, action: &str) -> AuditEvent {
         audit::own_event(
-            self.router,
+            &self.placer.cluster,
             Some(&facts.namespaces[*namespace].name),
             action,
             match (from.0, to.0) {
@@ -138,8 +141,8 @@ impl Driver<'_> {
 }
 
 /// Runs the planner, beside the threads that serve requests.
-async fn plan_moves(router: &RouterState, facts: Facts, horizon: Horizon) -> Result<(Facts, Moves), Error> {
-    storage::off_thread(router, move |_| {
+async fn plan_moves(cluster: &Cluster, facts: Facts, horizon: Horizon) -> Result<(Facts, Moves), Error> {
+    engines::off_thread(cluster, move |_| {
         let moves = placement::plan(&facts, horizon);
         Ok((facts, moves))
     })
@@ -147,30 +150,31 @@ async fn plan_moves(router: &RouterState, facts: Facts, horizon: Horizon) -> Res
 }
 
 /// Removes and returns the moves that wait for writes which an administrator has given up in advance.
-fn take_forgotten(router: &RouterState, view: &View, moves: &mut Moves) -> Vec<BlockedMove> {
+fn take_forgotten(cluster: &Cluster, view: &View, moves: &mut Moves) -> Vec<BlockedMove> {
     let mut forgotten = plan::enrolment::forgotten(view);
-    planted_bug!(router, DeadMembersForgotten, forgotten.extend(view.started()));
+    planted_bug!(cluster, DeadMembersForgotten, forgotten.extend(view.started()));
     moves.blocked.extract_if(.., |blocked| blocked.awaits_writes && forgotten.contains(&blocked.node)).collect()
 }
 
-async fn forget(router: &RouterState, BlockedMove { namespace, node, .. }: &BlockedMove) -> Result<(), Error> {
+async fn forget(cluster: &Cluster, BlockedMove { namespace, node, .. }: &BlockedMove) -> Result<(), Error> {
     let forget = Admin::Forget { name: namespace.clone(), node: *node };
-    let Ok(plan) = plan::plan(&router.view(), &forget, router.clock.now_ms(), &[]) else { return Ok(()) };
+    let Ok(plan) = plan::plan(&cluster.view(), &forget, cluster.clock.now_ms(), &[]) else { return Ok(()) };
     let detail = format!("node {node}, as the invitation of its successor says");
-    audit::execute_as(router, &plan, audit::own_event(router, Some(namespace), "forget", detail)).await.map(drop)
+    audit::execute_as(cluster, &plan, audit::own_event(cluster, Some(namespace), "forget", detail)).await.map(drop)
 }
 
 /// Returns the plan and the progress. Any node can compute them.
-pub(crate) async fn show(router: &RouterState, deadline: Instant) -> Result<Balance, Error> {
-    router.catalog.refresh(deadline).await?;
-    let view = router.view();
-    let inventories = survey::ask_all(router, &view).await;
+pub(crate) async fn show(placer: &Placer, deadline: Instant) -> Result<Balance, Error> {
+    let cluster = &*placer.cluster;
+    cluster.catalog.refresh(deadline).await?;
+    let view = cluster.view();
+    let inventories = survey::ask_all(cluster, &view).await;
     let answered = BTreeSet::from_iter(inventories.keys().copied());
-    let (facts, mut moves) = plan_moves(router, survey::facts_of(router, &view, inventories), Horizon::All).await?;
-    take_forgotten(router, &view, &mut moves);
+    let (facts, mut moves) = plan_moves(cluster, survey::facts_of(placer, &view, inventories), Horizon::All).await?;
+    take_forgotten(cluster, &view, &mut moves);
 
     let mut shares = BTreeMap::new();
-    for mut node in monitor::describe(router, &facts.nodes) {
+    for mut node in monitor::describe(cluster, &facts.nodes) {
         // Gossip needs some seconds to notice a silence.
         if !answered.contains(&node.id) {
             node.silent_ms.get_or_insert(0);

@@ -1,4 +1,9 @@
-//! The planner of the placement driver. It is pure: [`Facts`] go in, and moves come out.
+//! The placement of replicas and leaders.
+//!
+//! `driver` runs on the catalog's leader, and begins the moves. `survey` collects the [`Facts`] for it. `tie_breaker` gives a
+//! leadership away without the driver.
+//!
+//! The planner between them is pure: facts go in, and moves come out.
 //!
 //! | module | decision |
 //! | --- | --- |
@@ -19,14 +24,29 @@ mod tests;
 pub(crate) mod tie_breaker;
 mod voters;
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
-use duet_proto::{BlockedMove, NodeId};
+use duet_proto::{BlockedMove, NamespaceId, NodeId};
+use parking_lot::Mutex;
 
 pub(crate) use self::{
     facts::{Facts, Health, Namespace, Node, Nodes, outage, same_zone},
     voters::{VOTERS, choose_voters},
 };
+use crate::cluster::Cluster;
+
+/// The state of this room.
+pub(crate) struct Placer {
+    pub(crate) cluster: Arc<Cluster>,
+    /// The last known size of each namespace. Otherwise one late answer could make a node look light.
+    sizes: Mutex<BTreeMap<NamespaceId, u64>>,
+}
+
+impl Placer {
+    pub(crate) fn new(cluster: &Arc<Cluster>) -> Arc<Placer> {
+        Arc::new(Placer { cluster: cluster.clone(), sizes: Mutex::default() })
+    }
+}
 
 /// The next move of each namespace that needs one.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -5,19 +5,17 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use duet_proto::{GroupRole, MemberProgress, Mode, NamespaceId, NamespaceStatus, NodeId, QuorumHealth};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Facts, Health, Namespace};
+use super::{Facts, Health, Namespace, Placer};
 use crate::{
     catalog::View,
     cluster::{
+        Cluster,
         calls::{self, Question, Reply},
-        monitor,
+        engines, monitor,
     },
-    serve::reservations,
-    state::RouterState,
 };
 
 /// The time that nodes nearby get for their answers.
@@ -46,39 +44,36 @@ struct Replica {
     leads: Option<(u64, Vec<NodeId>)>,
 }
 
-/// The last known size of each namespace. Otherwise one late answer could make a node look light.
-#[derive(Default)]
-pub(crate) struct SurveyedSizes(Mutex<BTreeMap<NamespaceId, u64>>);
-
-pub(crate) async fn inventory(router: &RouterState) -> Option<Inventory> {
-    let groups = router.strong.statuses().await;
-    let view = router.view();
-    let sensors = router.monitor.sensors.get()?;
+pub(crate) async fn inventory(cluster: &Cluster) -> Option<Inventory> {
+    let groups = cluster.strong.statuses().await;
+    let view = cluster.view();
+    let sensors = cluster.monitor.sensors.get()?;
     let strong = groups.iter().filter(|group| group.role != GroupRole::Failed).map(|group| {
         let leads = group.role == GroupRole::Leader && group.quorum != QuorumHealth::Lost;
         (group.id, group.epoch, leads.then(|| (group.term, caught_up(group).collect())))
     });
-    let eventual = router.eventual.replicas().into_iter().filter(|replica| replica.whole && replica.failed.is_none());
+    let eventual =
+        cluster.eventual.replicas().into_iter().filter(|replica| replica.whole && replica.failed.is_none());
     let all = strong.chain(eventual.map(|replica| (replica.id.namespace, replica.id.epoch, None)));
     let replicas = all.filter_map(|(namespace, epoch, leads)| {
         let (name, _) =
-            view.by_id(namespace).filter(|(_, record)| record.epoch == epoch && record.holds(router.config.me))?;
-        let amount = reservations::amount(router, namespace);
+            view.by_id(namespace).filter(|(_, record)| record.epoch == epoch && record.holds(cluster.config.me))?;
+        let amount = engines::amount(cluster, namespace);
         Some(Replica {
             namespace,
             bytes: amount.bytes.unwrap_or(amount.keys * RECORD_BYTES),
-            load: router.monitor.load(name),
+            load: cluster.monitor.load(name),
             leads,
         })
     });
     // Between two syncs, a slow disk is no problem of the node. It should get no further work, though.
     let sick =
-        router.committer.latency() > SLOW_SYNC || sensors.problems().iter().any(|problem| problem.stops_writes);
+        cluster.committer.latency() > SLOW_SYNC || sensors.problems().iter().any(|problem| problem.stops_writes);
     Some(Inventory { sick, full: sensors.free() == 0, replicas: replicas.collect() })
 }
 
 /// Returns the followers to which a leader can hand over.
-pub(crate) fn caught_up(group: &NamespaceStatus) -> impl Iterator<Item = NodeId> {
+pub(super) fn caught_up(group: &NamespaceStatus) -> impl Iterator<Item = NodeId> {
     let is_ready = |member: &&MemberProgress| {
         member.active && !member.snapshot && !member.learner && member.matched > 0 && member.lag <= CAUGHT_UP
     };
@@ -86,11 +81,11 @@ pub(crate) fn caught_up(group: &NamespaceStatus) -> impl Iterator<Item = NodeId>
 }
 
 /// Asks all connected nodes, and returns the inventories that arrive in time.
-pub(crate) async fn ask_all(router: &RouterState, view: &View) -> BTreeMap<NodeId, Inventory> {
-    let away = monitor::away(router, view);
-    let deadline = Instant::now() + PATIENCE + router.catalog.margin();
+pub(super) async fn ask_all(cluster: &Cluster, view: &View) -> BTreeMap<NodeId, Inventory> {
+    let away = monitor::away(cluster, view);
+    let deadline = Instant::now() + PATIENCE + cluster.catalog.margin();
     let ask = |node| async move {
-        match calls::ask(router, node, Question::Survey, deadline).await? {
+        match calls::ask(cluster, node, Question::Survey, deadline).await? {
             Reply::Inventory(inventory) => Some((node, inventory)),
             _ => None,
         }
@@ -100,13 +95,13 @@ pub(crate) async fn ask_all(router: &RouterState, view: &View) -> BTreeMap<NodeI
 }
 
 /// Returns the facts for the planner.
-pub(crate) async fn facts(router: &RouterState, view: &View) -> Facts {
-    facts_of(router, view, ask_all(router, view).await)
+pub(crate) async fn facts(placer: &Placer, view: &View) -> Facts {
+    facts_of(placer, view, ask_all(&placer.cluster, view).await)
 }
 
 /// Returns the facts that follow from the answers of a survey.
-pub(crate) fn facts_of(router: &RouterState, view: &View, inventories: BTreeMap<NodeId, Inventory>) -> Facts {
-    let mut nodes = monitor::nodes(router, view);
+pub(super) fn facts_of(placer: &Placer, view: &View, inventories: BTreeMap<NodeId, Inventory>) -> Facts {
+    let mut nodes = monitor::nodes(&placer.cluster, view);
     for (id, node) in &mut nodes {
         node.health = node.health.max(match inventories.get(id) {
             Some(Inventory { full: true, .. }) => Health::Full,
@@ -121,7 +116,7 @@ pub(crate) fn facts_of(router: &RouterState, view: &View, inventories: BTreeMap<
             .into_iter()
             .for_each(|replica| reported.entry(replica.namespace).or_default().push((node, replica)));
     }
-    let mut sizes = router.replicas.surveyed_sizes.0.lock();
+    let mut sizes = placer.sizes.lock();
     let namespaces =
         Vec::from_iter(view.namespaces.iter().filter(|(name, _)| !name.is_system()).map(|(name, entry)| {
             let record = entry.record.clone();

@@ -65,12 +65,12 @@ impl DirectReports {
     }
 
     /// Returns whether all members of the base set have set the fence of this attempt.
-    pub(crate) fn are_fenced(&self, record: &NamespaceRecord, base: &[NodeId]) -> bool {
+    pub(super) fn are_fenced(&self, record: &NamespaceRecord, base: &[NodeId]) -> bool {
         base.iter().all(|node| self.of(record, *node).is_some())
     }
 
     /// Returns the data of the base set, if all its members have converged in this attempt.
-    pub(crate) fn converged(&self, record: &NamespaceRecord, base: &[NodeId]) -> Option<Vec<(NodeId, Held)>> {
+    pub(super) fn converged(&self, record: &NamespaceRecord, base: &[NodeId]) -> Option<Vec<(NodeId, Held)>> {
         base.iter().map(|node| Some((*node, self.of(record, *node)?.held?))).collect()
     }
 

@@ -63,7 +63,7 @@ impl Fallback {
     }
 }
 
-pub(crate) fn put_block(batch: &mut Batch, namespace: NamespaceId, number: u64, block: &[u8]) {
+pub(super) fn put_block(batch: &mut Batch, namespace: NamespaceId, number: u64, block: &[u8]) {
     let key = layout::fallback_block_key(namespace, number);
     let row = layout::guard(&key, block);
     batch.put(Family::Namespace, key, row);
@@ -76,7 +76,7 @@ pub(crate) fn read_block(store: &dyn View, namespace: NamespaceId, number: u64) 
 }
 
 /// Returns a batch that deletes the description and the blocks.
-pub(crate) fn deletion(namespace: NamespaceId) -> Batch {
+pub(super) fn deletion(namespace: NamespaceId) -> Batch {
     let mut batch = Batch::new();
     let [from, to] = [0, u64::MAX].map(|number| layout::fallback_block_key(namespace, number));
     batch.delete_range(Family::Namespace, from, to);

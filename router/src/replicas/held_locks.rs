@@ -9,35 +9,28 @@
 use std::collections::BTreeMap;
 
 use duet_engine_strong::machine::{MachineError, image::Image};
-use duet_proto::{
-    Action, DataRequest, EpochId, Error, Expiry, LeaseChange, Lifetime, NamespaceId, NamespaceName, NodeId, Op,
-    planted_bug,
-    readable::{quoted, span},
-};
+use duet_proto::{EpochId, Expiry, NamespaceId, NamespaceName, NodeId, planted_bug};
 use duet_store::{StoreError, read_record};
-use tokio::time::Instant;
 
-use super::reconcile::{EngineError, execute};
+use super::reconcile::EngineError;
 use crate::{
-    catalog::{Entry, HeldLocks, Holder, NamespaceState, View, plan::predecessor},
-    cluster::audit,
-    serve::{dispatch::changing, storage},
-    state::RouterState,
+    catalog::{HeldLocks, Holder, NamespaceState, View, plan::predecessor},
+    cluster::{Cluster, audit, engines},
 };
 
 /// A lock is held for this part of its time longer, because the time of the cluster can be 5 % faster than a holder's clock.
 const DRIFT_DIVISOR: u64 = 10;
 
 /// Notes the locks in the replica of a namespace that is ending. Returns whether the replica may be removed.
-pub(crate) async fn note(router: &RouterState, view: &View, id: NamespaceId) -> Result<bool, EngineError> {
-    planted_bug!(router, EarlierLocksForgotten, return Ok(true));
+pub(super) async fn note(cluster: &Cluster, view: &View, id: NamespaceId) -> Result<bool, EngineError> {
+    planted_bug!(cluster, EarlierLocksForgotten, return Ok(true));
     let Some(name) = ending_name(view, id) else { return Ok(true) };
-    let Some(group) = router.strong.groups_of(id).pop() else { return Ok(true) };
-    router.strong.halt(group.id).await?;
+    let Some(group) = cluster.strong.groups_of(id).pop() else { return Ok(true) };
+    cluster.strong.halt(group.id).await?;
 
-    let node = router.config.me;
-    let now_ms = router.clock.now_ms();
-    let reading = storage::off_thread(router, move |strong| {
+    let node = cluster.config.me;
+    let now_ms = cluster.clock.now_ms();
+    let reading = engines::off_thread(cluster, move |strong| {
         Ok(holders(&*strong.store().snapshot(), group.id, &group.name, node, now_ms))
     });
     let holders = match reading.await {
@@ -53,8 +46,8 @@ pub(crate) async fn note(router: &RouterState, view: &View, id: NamespaceId) -> 
     if holders.is_empty() {
         return Ok(true);
     }
-    let plan = predecessor::change_locks(&router.view(), name, now_ms, |locks| locks.extend(holders));
-    Ok(execute(router, &plan).await)
+    let plan = predecessor::change_locks(&cluster.view(), name, now_ms, |locks| locks.extend(holders));
+    Ok(audit::try_once(cluster, &plan).await)
 }
 
 /// Returns the name of a namespace whose successor still waits for the members.
@@ -91,47 +84,12 @@ fn holders(
     Ok(holders)
 }
 
-/// Holds a request that would take an earlier holder's lock. If the request revokes that holder's lease, it frees the lock.
-pub(crate) async fn check(
-    router: &RouterState,
-    locks: &Entry<HeldLocks>,
-    request: &DataRequest,
-    deadline: Instant,
-) -> Result<(), Error> {
-    let name = &request.namespace;
-    let now_ms = router.clock.now_ms();
-    if let Op::Lease { id, change: LeaseChange::Revoke } = request.op
-        && HeldLocks::clone(&locks.record).release(id)
-    {
-        let plan = predecessor::change_locks(&router.view(), name, now_ms, |locks| _ = locks.release(id));
-        // After a failure, the lock ends with its time.
-        let _ = audit::execute(router, &plan, deadline).await;
-    }
-
-    for action in request.op.actions() {
-        if let Action::Put { key, lifetime: Lifetime::Lease(lease), .. } = action
-            && let Some(new) = Holder::of(key).filter(|new| new.lease == *lease)
-            && let Some((until_ms, earlier)) = locks.record.blocks(new, now_ms)
-        {
-            let or_revoked = earlier.map(|lease| format!(", or until its lease {lease} is revoked"));
-            let why = format!(
-                "the lock of {} may have a holder in the earlier namespace of this name, for {}{}",
-                quoted(key),
-                span(until_ms - now_ms),
-                or_revoked.unwrap_or_default()
-            );
-            return Err(changing(name, &why));
-        }
-    }
-    Ok(())
-}
-
 /// Deletes the entries whose holders have all ended.
-pub(crate) async fn clean_up(router: &RouterState, view: &View) {
-    let now_ms = router.clock.now_ms();
+pub(crate) async fn clean_up(cluster: &Cluster, view: &View) {
+    let now_ms = cluster.clock.now_ms();
     for (name, locks) in &view.held_locks {
         if HeldLocks::clone(&locks.record).remaining(now_ms).is_none() {
-            execute(router, &predecessor::change_locks(view, name, now_ms, |_| ())).await;
+            audit::try_once(cluster, &predecessor::change_locks(view, name, now_ms, |_| ())).await;
         }
     }
 }

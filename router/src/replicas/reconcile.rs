@@ -33,30 +33,18 @@ use duet_store::StoreError;
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep_until};
 
-pub(crate) use self::epoch_transition::has_current_replica;
 use self::{queue::Queue, track::Track};
-use super::{fallback::Fallback, fallbacks, held_locks, replaced, staging};
+use super::{Replicas, fallback::Fallback, fallbacks, held_locks, replaced, staging};
 use crate::{
-    catalog::{
-        Entry, NamespaceRecord, View,
-        plan::{self, Plan},
-    },
-    cluster::audit,
-    state::RouterState,
+    catalog::{Entry, NamespaceRecord, View, plan},
+    cluster::{Cluster, LATER, SOON, audit, engines::has_current_replica},
+    serve::Serving,
 };
 
-/// Pause before an unfinished namespace is compared again.
-pub(crate) const SOON: Duration = Duration::from_millis(100);
-/// The same if another node has the next step.
-pub(crate) const LATER: Duration = Duration::from_secs(1);
 /// The same if writes wait.
 const AT_ONCE: Duration = Duration::from_millis(5);
-/// Time limit for a transaction on the catalog. Afterwards it is planned again.
-pub(crate) const PLAN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Namespaces that are reconciled at the same time.
 const MAX_STEPS: usize = 64;
-/// How often a node campaigns for the leadership of a namespace that it should lead first.
-pub(crate) const CAMPAIGNS: u32 = 20;
 
 /// When a namespace is compared again without a change of the catalog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,29 +112,30 @@ impl EngineError {
 }
 
 /// Reconciles all namespaces until the router ends.
-pub(crate) async fn run(router: &RouterState) -> Error {
-    let groups = router.strong.groups().into_iter().map(|group| group.id.namespace);
-    let spaces = router.eventual.replicas().into_iter().map(|replica| replica.id.namespace);
+pub(crate) async fn run(replicas: &Replicas) -> Error {
+    let cluster = &*replicas.cluster;
+    let groups = cluster.strong.groups().into_iter().map(|group| group.id.namespace);
+    let spaces = cluster.eventual.replicas().into_iter().map(|replica| replica.id.namespace);
     // A deleted namespace may have left only late writes.
-    let late = router.eventual.with_stash().unwrap_or_default();
-    let fallbacks = Fallback::list(&**router.strong.store()).unwrap_or_default();
+    let late = cluster.eventual.with_stash().unwrap_or_default();
+    let fallbacks = Fallback::list(&**cluster.strong.store()).unwrap_or_default();
     let mut queue = Queue::default();
     groups
         .chain(spaces)
         .chain(late)
         .chain(fallbacks.into_iter().map(|copy| copy.id.namespace))
-        .chain(staging::list(router).unwrap_or_default())
+        .chain(staging::list(cluster).unwrap_or_default())
         .for_each(|id| queue.mark(id, Instant::now()));
     let mut steps = FuturesUnordered::new();
     loop {
         let now = Instant::now();
-        router.replicas.wakeups.take_dirty().into_iter().for_each(|id| queue.mark(id, now));
-        router.gate().set_catalog_margin(router.catalog.margin());
+        cluster.wakeups.take_dirty().into_iter().for_each(|id| queue.mark(id, now));
+        cluster.gate().set_catalog_margin(cluster.catalog.margin());
         while steps.len() < MAX_STEPS
             && let Some((id, mut track)) = queue.due(now)
         {
             steps.push(async move {
-                let result = reconcile(router, id, &mut track).await;
+                let result = reconcile(replicas, id, &mut track).await;
                 (id, track, result)
             });
         }
@@ -155,11 +144,11 @@ pub(crate) async fn run(router: &RouterState) -> Error {
         let wake = queue.next().filter(|_| has_room).map_or(now + LATER, |at| at.min(now + LATER));
         tokio::select! {
             biased;
-            () = router.replicas.wakeups.work() => {}
+            () = cluster.wakeups.work() => {}
             Some((id, mut track, result)) = steps.next() => {
                 let pace = match result {
                     Ok(pace) => pace,
-                    Err(error) if error.is_fatal() => return router.fatal(&error),
+                    Err(error) if error.is_fatal() => return cluster.fatal(&error),
                     Err(error) => {
                         track.log_error(id, &error);
                         Pace::Soon
@@ -173,32 +162,33 @@ pub(crate) async fn run(router: &RouterState) -> Error {
 }
 
 /// Takes the next step for one namespace. Returns when to compare it again.
-async fn reconcile(router: &RouterState, id: NamespaceId, track: &mut Track) -> Result<Pace, EngineError> {
-    router.metrics.count(|metrics| metrics.looks += 1);
+async fn reconcile(replicas: &Replicas, id: NamespaceId, track: &mut Track) -> Result<Pace, EngineError> {
+    replicas.cluster.metrics.count(|metrics| metrics.looks += 1);
     if id == NamespaceId::SYSTEM {
         return Ok(Pace::Settled);
     }
-    let pace = reconcile_replicas(router, id, track).await;
+    let pace = reconcile_replicas(replicas, id, track).await;
     // Also after an error, which may have left a part of a fallback copy.
-    let is_released = fallbacks::release(router, id).await?;
+    let is_released = fallbacks::release(&replicas.placer, id).await?;
     pace.map(|pace| if is_released { pace } else { pace.min(Pace::Later) })
 }
 
-async fn reconcile_replicas(router: &RouterState, id: NamespaceId, track: &mut Track) -> Result<Pace, EngineError> {
-    let view = router.view();
-    let me = router.config.me;
+async fn reconcile_replicas(replicas: &Replicas, id: NamespaceId, track: &mut Track) -> Result<Pace, EngineError> {
+    let cluster = &*replicas.cluster;
+    let view = cluster.view();
+    let me = cluster.config.me;
     let Some((name, entry)) = view.by_id.get(&id).and_then(|name| Some((name, view.namespace(name)?))) else {
         if view.is_deleted(id) {
-            staging::settle(router, id, None).await?;
-            if !held_locks::note(router, &view, id).await? {
+            staging::settle(replicas, id, None).await?;
+            if !held_locks::note(cluster, &view, id).await? {
                 return Ok(Pace::AtOnce);
             }
-            replaced::list_last_writes(router, &view, id).await?;
-            fallbacks::keep_replaced(router, &view, id).await?;
-            remove_replicas(router, id).await?;
-            router.eventual.purge(id).await?;
-            if let Some(plan) = plan::predecessor::replica_removed(&router.view(), id, me) {
-                return Ok(Pace::settled(execute(router, &plan).await));
+            replaced::list_last_writes(&replicas.serving, &view, id).await?;
+            fallbacks::keep_replaced(replicas, &view, id).await?;
+            remove_replicas(&replicas.serving, id).await?;
+            cluster.eventual.purge(id).await?;
+            if let Some(plan) = plan::predecessor::replica_removed(&cluster.view(), id, me) {
+                return Ok(Pace::settled(audit::try_once(cluster, &plan).await));
             }
         }
         return Ok(Pace::Settled);
@@ -206,48 +196,48 @@ async fn reconcile_replicas(router: &RouterState, id: NamespaceId, track: &mut T
     let record = &entry.record;
     if record.extension.restored.is_some() {
         // See `strong_replicas::reconcile`.
-        if router.registration.is_registered() {
-            staging::settle(router, id, Some((name, record))).await?;
-        } else if staging::list(router)?.contains(&id) && !has_current_replica(router, record) {
+        if cluster.registration.is_registered() {
+            staging::settle(replicas, id, Some((name, record))).await?;
+        } else if staging::list(cluster)?.contains(&id) && !has_current_replica(cluster, record) {
             return Ok(Pace::Soon);
         }
     }
     if !record.holds(me) {
         // A repair has taken its place. The placement driver makes it a member again, so that it can deliver its late writes.
-        if record.is_owed(me) && !router.config.has_planted(crate::Planted::OwedReplicaRemoved) {
+        if record.is_owed(me) && !cluster.config.has_planted(crate::Planted::OwedReplicaRemoved) {
             return Ok(Pace::Settled);
         }
-        if !may_remove(router, &view, id).await {
+        if !may_remove(cluster, &view, id).await {
             return Ok(Pace::Later);
         }
-        if !held_locks::note(router, &view, id).await? {
+        if !held_locks::note(cluster, &view, id).await? {
             return Ok(Pace::AtOnce);
         }
         // After the removal, this node no longer knows the revision.
-        let revision = router.strong.timeline(id)?.map_or(0, |timeline| timeline.revision);
+        let revision = cluster.strong.timeline(id)?.map_or(0, |timeline| timeline.revision);
         if let Some(plan) = plan::last_revision(&view, name, entry, revision)
-            && !execute(router, &plan).await
+            && !audit::try_once(cluster, &plan).await
         {
             return Ok(Pace::AtOnce);
         }
-        remove_replicas(router, id).await?;
-        return Ok(Pace::settled(report_removal(router, name, entry).await));
+        remove_replicas(&replicas.serving, id).await?;
+        return Ok(Pace::settled(report_removal(cluster, name, entry).await));
     }
     track.see(record);
-    let transition = epoch_transition::advance(router, &view, name, record, track).await?;
-    if transition <= Pace::AtOnce || epoch_transition::is_blocked(router, record) {
+    let transition = epoch_transition::advance(replicas, &view, name, record, track).await?;
+    if transition <= Pace::AtOnce || epoch_transition::is_blocked(cluster, record) {
         return Ok(transition);
     }
     let pace = match record.mode {
-        Mode::Strong => strong_replicas::reconcile(router, &view, name, entry, track).await?,
-        Mode::Eventual => eventual_replicas::reconcile(router, name, entry, track).await?,
+        Mode::Strong => strong_replicas::reconcile(&replicas.serving, &view, name, entry, track).await?,
+        Mode::Eventual => eventual_replicas::reconcile(replicas, name, entry, track).await?,
     };
     Ok(pace.min(transition))
 }
 
 /// Returns whether the replicas of a namespace may be removed. According to `view`, this node is
 /// not a member.
-async fn may_remove(router: &RouterState, view: &View, id: NamespaceId) -> bool {
+async fn may_remove(cluster: &Cluster, view: &View, id: NamespaceId) -> bool {
     // An unreadable entry could say that this node is a member.
     if !view.unreadable.is_empty() {
         return false;
@@ -255,53 +245,40 @@ async fn may_remove(router: &RouterState, view: &View, id: NamespaceId) -> bool 
     // The view may come from an old copy of the disk. By now this node may be a member again, and
     // the others rely on its log and its vote. Only a node that was removed from the cluster never
     // returns, and it would get no newer view.
-    let exists = !router.strong.groups_of(id).is_empty() || !router.eventual.replicas_of(id).is_empty();
-    if !exists || !view.is_active(router.config.me) {
+    let exists = !cluster.strong.groups_of(id).is_empty() || !cluster.eventual.replicas_of(id).is_empty();
+    if !exists || !view.is_active(cluster.config.me) {
         return true;
     }
-    if router.catalog.refresh(Instant::now() + LATER + router.catalog.margin()).await.is_err() {
+    if cluster.catalog.refresh(Instant::now() + LATER + cluster.catalog.margin()).await.is_err() {
         return false;
     }
-    let view = router.view();
-    view.unreadable.is_empty() && view.by_id(id).is_none_or(|(_, record)| !record.holds(router.config.me))
+    let view = cluster.view();
+    view.unreadable.is_empty() && view.by_id(id).is_none_or(|(_, record)| !record.holds(cluster.config.me))
 }
 
-async fn remove_replicas(router: &RouterState, id: NamespaceId) -> Result<(), EngineError> {
-    for group in router.strong.groups_of(id) {
-        router.strong.remove(group.id.namespace, group.id.epoch).await?;
+async fn remove_replicas(serving: &Serving, id: NamespaceId) -> Result<(), EngineError> {
+    let cluster = &*serving.cluster;
+    for group in cluster.strong.groups_of(id) {
+        cluster.strong.remove(group.id.namespace, group.id.epoch).await?;
         tracing::info!(namespace = %group.name, id = %group.id, "removed a replica");
     }
-    for replica in router.eventual.replicas_of(id) {
-        router.eventual.remove(replica.id).await?;
+    for replica in cluster.eventual.replicas_of(id) {
+        cluster.eventual.remove(replica.id).await?;
         tracing::info!(namespace = %replica.name, id = %replica.id, "removed an eventual replica");
     }
-    router.strong.end_feed(id);
-    router.requests.meters.forget(id);
-    router.requests.freshness.forget(id);
-    router.requests.new_members.forget(id);
+    cluster.strong.end_feed(id);
+    serving.forget(id);
     Ok(())
 }
 
 /// Reports the removal if the deletion of the namespace waits for it. Returns whether there is
 /// nothing to report.
-async fn report_removal(router: &RouterState, name: &NamespaceName, entry: &Entry<NamespaceRecord>) -> bool {
-    match plan::replica_deleted(&router.view(), name, entry, router.config.me) {
+async fn report_removal(cluster: &Cluster, name: &NamespaceName, entry: &Entry<NamespaceRecord>) -> bool {
+    match plan::replica_deleted(&cluster.view(), name, entry, cluster.config.me) {
         Some(plan) => {
-            execute(router, &plan).await;
+            audit::try_once(cluster, &plan).await;
             false
         }
         None => true,
-    }
-}
-
-/// Executes a plan. Returns false if it failed. The next comparison with the catalog then shows
-/// what to do.
-pub(crate) async fn execute(router: &RouterState, plan: &Plan) -> bool {
-    match audit::execute(router, plan, Instant::now() + PLAN_TIMEOUT).await {
-        Ok(held) => held,
-        Err(error) => {
-            tracing::debug!(%error, "a change of the catalog has failed and will be tried again");
-            false
-        }
     }
 }

@@ -10,23 +10,24 @@ use duet_proto::{Conflict, EpochId, Hlc, NamespaceId, NodeId, Stamp, limits, pla
 use duet_store::{Batch, StoreError, conflicts::put_found};
 
 use super::reconcile::EngineError;
-use crate::{catalog::View, serve::storage, state::RouterState};
+use crate::{catalog::View, cluster::engines, serve::Serving};
 
 /// Lists the writes after the restore, if one has replaced the namespace `id`.
-pub(crate) async fn list_last_writes(router: &RouterState, view: &View, id: NamespaceId) -> Result<(), EngineError> {
-    planted_bug!(router, ReplacedWritesDropped, return Ok(()));
-    let Some(replica) = router.eventual.replicas_of(id).pop() else { return Ok(()) };
+pub(super) async fn list_last_writes(serving: &Serving, view: &View, id: NamespaceId) -> Result<(), EngineError> {
+    let cluster = &*serving.cluster;
+    planted_bug!(cluster, ReplacedWritesDropped, return Ok(()));
+    let Some(replica) = cluster.eventual.replicas_of(id).pop() else { return Ok(()) };
     let Some(successor) = view.namespace(&replica.name).map(|entry| &entry.record) else { return Ok(()) };
     let Some(restored) = &successor.extension.restored else { return Ok(()) };
     let Some(replaced_ms) = restored.replaced_ms else { return Ok(()) };
     if replica.failed.is_none() {
         // A write may have passed the router just before the view changed.
-        router.eventual.fence(replica.id, u64::MAX).await?;
+        cluster.eventual.fence(replica.id, u64::MAX).await?;
     }
 
     let restore = Stamp { epoch: restored.epoch, hlc: Hlc::from_millis(replaced_ms), node: NodeId(0) };
-    let now_ms = router.clock.now_ms();
-    let reading = storage::off_thread(router, move |strong| {
+    let now_ms = cluster.clock.now_ms();
+    let reading = engines::off_thread(cluster, move |strong| {
         Ok(latest_conflicts(&*strong.store().snapshot(), replica.id, restore, now_ms))
     });
     let (conflicts, writes) = reading.await.map_err(EngineError::LastCopy)??;
@@ -36,8 +37,8 @@ pub(crate) async fn list_last_writes(router: &RouterState, view: &View, id: Name
 
     let mut batch = Batch::new();
     put_found(&mut batch, successor.id, &conflicts);
-    router.committer.submit(batch).await?;
-    router.requests.conflicts.expect(successor.id);
+    cluster.committer.submit(batch).await?;
+    serving.expect_conflicts(successor.id);
     tracing::warn!(
         namespace = %replica.name, writes,
         "this node has taken writes after a restore had replaced the namespace; duet conflicts lists them"

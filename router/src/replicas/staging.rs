@@ -13,19 +13,15 @@ use duet_store::{Batch, Family, StoreError, layout};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{fallbacks, reconcile::EngineError};
+use super::{Replicas, fallbacks, reconcile::EngineError};
 use crate::{
     catalog::{NamespaceRecord, Reservation, plan},
+    cluster::{Cluster, engines},
     rescue::export::Export,
-    serve::storage,
-    state::RouterState,
 };
 
 /// Each block becomes a table of its own. So many fill one of the usual size.
 const MERGED_BLOCKS: u64 = 10;
-
-/// The turn to store a block of a restore or of a fallback copy. So the node has only one block in memory.
-pub(crate) type BlockTurn = tokio::sync::Mutex<()>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Progress {
@@ -35,32 +31,33 @@ struct Progress {
 
 /// Stores the next block of a namespace, durably.
 pub(crate) async fn load(
-    router: &RouterState,
+    replicas: &Replicas,
     id: NamespaceId,
     number: u64,
     block: Bytes,
     deadline: Instant,
 ) -> Result<(), Error> {
-    if router.view().restore_of(id).is_none() {
-        router.catalog.refresh(deadline).await?;
+    let cluster = &*replicas.cluster;
+    if cluster.view().restore_of(id).is_none() {
+        cluster.catalog.refresh(deadline).await?;
     }
-    let _turn = router.replicas.block_turn.lock().await;
-    let view = router.view();
-    let node = router.config.me;
+    let _turn = replicas.block_turn.lock().await;
+    let view = cluster.view();
+    let node = cluster.config.me;
     // All members must store the same leases.
     let Reservation { began_ms, bars_leases, .. } = *plan::restore::running(&view, id)?.1.record;
-    let bars_leases = bars_leases && !router.has_planted(crate::Planted::RestoredLeasesRenewed);
+    let bars_leases = bars_leases && !cluster.has_planted(crate::Planted::RestoredLeasesRenewed);
     let refuse = |why: &str| Error::InvalidRequest { why: format!("node {node} cannot load block {number}: {why}") };
-    let mut progress = progress(router, id).map_err(|error| error.at(node))?.unwrap_or_default();
+    let mut progress = progress(cluster, id).map_err(|error| error.at(node))?.unwrap_or_default();
     if view.by_id(id).is_some() || number > progress.blocks {
         return Err(refuse("it is not the next one"));
     }
     let mut batch = Batch::new();
     if number == progress.blocks {
-        if router.monitor.sensors.get().is_some_and(|sensors| sensors.free() == 0) {
+        if cluster.monitor.sensors.get().is_some_and(|sensors| sensors.free() == 0) {
             return Err(refuse("its disk is full"));
         }
-        let loading = storage::off_thread(router, move |strong| {
+        let loading = engines::off_thread(cluster, move |strong| {
             let rows = duet_snapshot::block::decode(&block)
                 .map_err(|fault| StoreError::corrupt(format!("the snapshot is damaged: {fault}")))?;
             if rows.iter().any(Row::is_provisional) {
@@ -77,13 +74,13 @@ pub(crate) async fn load(
         });
         batch = loading.await?;
     }
-    router.committer.submit(batch).await.map_err(|error| error.at(node))
+    cluster.committer.submit(batch).await.map_err(|error| error.at(node))
 }
 
 /// Returns the namespaces with loaded blocks.
-pub(crate) fn list(router: &RouterState) -> Result<Vec<NamespaceId>, StoreError> {
+pub(super) fn list(cluster: &Cluster) -> Result<Vec<NamespaceId>, StoreError> {
     let (from, to) = layout::prefix_range(layout::STAGED);
-    router
+    cluster
         .strong
         .store()
         .scan(Family::Node, &from, Some(&to))?
@@ -92,48 +89,50 @@ pub(crate) fn list(router: &RouterState) -> Result<Vec<NamespaceId>, StoreError>
 }
 
 /// Returns whether this node has all blocks of a restored namespace, and has not made a replica of them yet.
-pub(crate) fn is_loaded(router: &RouterState, record: &NamespaceRecord) -> Result<bool, StoreError> {
+pub(super) fn is_loaded(cluster: &Cluster, record: &NamespaceRecord) -> Result<bool, StoreError> {
     let Some(restored) = &record.extension.restored else { return Ok(false) };
-    Ok(progress(router, record.id)?.is_some_and(|progress| progress.blocks == restored.blocks))
+    Ok(progress(cluster, record.id)?.is_some_and(|progress| progress.blocks == restored.blocks))
 }
 
 /// Creates the replica of a restored namespace over its loaded data. If blocks are missing, or the namespace has moved on,
 /// deletes that data, so that the node joins like any new member.
-pub(crate) async fn settle(
-    router: &RouterState,
+pub(super) async fn settle(
+    replicas: &Replicas,
     id: NamespaceId,
     entry: Option<(&NamespaceName, &NamespaceRecord)>,
 ) -> Result<(), EngineError> {
-    let has_replica = || !router.strong.groups_of(id).is_empty() || !router.eventual.replicas_of(id).is_empty();
+    let cluster = &*replicas.cluster;
+    let has_replica = || !cluster.strong.groups_of(id).is_empty() || !cluster.eventual.replicas_of(id).is_empty();
     if !has_replica() {
         // No block is accepted any more, but one may still be on its way to the store.
-        drop(router.replicas.block_turn.lock().await);
-        router.committer.submit(Batch::new()).await?;
+        drop(replicas.block_turn.lock().await);
+        cluster.committer.submit(Batch::new()).await?;
     }
-    let Some(progress) = progress(router, id)? else { return Ok(()) };
+    let Some(progress) = progress(cluster, id)? else { return Ok(()) };
     if let Some((name, record)) = entry.filter(|_| !has_replica()) {
-        found(router, name, record, progress).await?;
+        found(replicas, name, record, progress).await?;
     }
     let mut batch = Batch::new();
     if !has_replica() {
         Machine::destroy(id, &mut batch);
     } else if progress.blocks >= MERGED_BLOCKS {
         let (from, to) = layout::prefix_range(layout::namespace_prefix(id));
-        router.strong.store().merge_tables((Family::Data, from, to));
+        cluster.strong.store().merge_tables((Family::Data, from, to));
     }
     batch.delete(Family::Node, key(id));
-    Ok(router.committer.submit(batch).await?)
+    Ok(cluster.committer.submit(batch).await?)
 }
 
 /// Creates the replica, if this node has the data with which the present epoch begins. If the namespace has moved on
 /// since its restore, the data becomes a fallback copy.
 async fn found(
-    router: &RouterState,
+    replicas: &Replicas,
     name: &NamespaceName,
     record: &NamespaceRecord,
     Progress { blocks, summary }: Progress,
 ) -> Result<(), EngineError> {
-    let (Some(restored), Some(base), me) = (&record.extension.restored, &record.base, router.config.me) else {
+    let cluster = &*replicas.cluster;
+    let (Some(restored), Some(base), me) = (&record.extension.restored, &record.base, cluster.config.me) else {
         return Ok(());
     };
     if restored.blocks != blocks || !record.holds(me) {
@@ -142,8 +141,8 @@ async fn found(
     if restored.epoch != record.epoch || base.data.digest != summary.digest || !record.starts(me) {
         let id = EpochId { namespace: record.id, epoch: restored.epoch };
         let last = Stamp { epoch: id.epoch, ..Stamp::default() };
-        let export = Export::of_records(&router.strong.store().snapshot(), id, last);
-        return fallbacks::keep_records(router, name, record, export).await;
+        let export = Export::of_records(&cluster.strong.store().snapshot(), id, last);
+        return fallbacks::keep_records(replicas, name, record, export).await;
     }
     let namespace = record.id;
     let epoch = record.epoch;
@@ -153,12 +152,12 @@ async fn found(
     match record.mode {
         Mode::Strong => {
             let id = EpochId { namespace, epoch };
-            let store = &**router.strong.store();
+            let store = &**cluster.strong.store();
             let batch =
                 image::prepare(store, id, last, summary, &restored.timeline, restored.history, restored.revision)?;
-            router.committer.submit(batch).await?;
+            cluster.committer.submit(batch).await?;
             let voters = record.initial.iter().copied().collect();
-            router
+            cluster
                 .strong
                 .create(GroupSpec {
                     namespace,
@@ -172,9 +171,9 @@ async fn found(
                 .await?;
         }
         Mode::Eventual => {
-            let batch = image::prepare_eventual(&**router.strong.store(), EpochId { namespace, epoch })?;
-            router.committer.submit(batch).await?;
-            router
+            let batch = image::prepare_eventual(&**cluster.strong.store(), EpochId { namespace, epoch })?;
+            cluster.committer.submit(batch).await?;
+            cluster
                 .eventual
                 .create(EventualReplicaSpec {
                     namespace,
@@ -187,12 +186,12 @@ async fn found(
                 .await?
         }
     }
-    router.replicas.wakeups.announce_change();
+    cluster.wakeups.announce_change();
     Ok(())
 }
 
-fn progress(router: &RouterState, id: NamespaceId) -> Result<Option<Progress>, StoreError> {
-    let Some(row) = router.strong.store().get(Family::Node, &key(id))? else { return Ok(None) };
+fn progress(cluster: &Cluster, id: NamespaceId) -> Result<Option<Progress>, StoreError> {
+    let Some(row) = cluster.strong.store().get(Family::Node, &key(id))? else { return Ok(None) };
     frame::decode(&layout::unguard(&key(id), &row)?)
         .map(Some)
         .map_err(|_| StoreError::corrupt("the progress of a restore cannot be read"))

@@ -4,15 +4,15 @@ use duet_proto::{Error, NamespaceName, NodeId, Response, SwitchInfo, SwitchProgr
 
 use crate::{
     catalog::{NamespaceRecord, NamespaceState, StepRecord, Switch, namespace_info, plan::other_mode},
-    state::RouterState,
+    cluster::Cluster,
 };
 
 /// Returns the answer to `ShowSwitch`.
-pub(crate) fn show_switch(router: &RouterState, name: &NamespaceName) -> Result<Response, Error> {
-    let view = router.view();
+pub(crate) fn show_switch(cluster: &Cluster, name: &NamespaceName) -> Result<Response, Error> {
+    let view = cluster.view();
     let entry = view.namespace(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?;
     let record = &entry.record;
-    let leader = router.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
+    let leader = cluster.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
     let now_ms = entry.stamp.hlc.millis();
     let info = SwitchInfo {
         namespace: namespace_info(name, record, leader),
@@ -25,25 +25,25 @@ pub(crate) fn show_switch(router: &RouterState, name: &NamespaceName) -> Result<
 }
 
 /// Returns the answer to `ListLate`, with the late writes on this node.
-pub(crate) fn list_late(router: &RouterState, name: &NamespaceName, limit: u32) -> Result<Response, Error> {
-    let view = router.view();
+pub(crate) fn list_late(cluster: &Cluster, name: &NamespaceName, limit: u32) -> Result<Response, Error> {
+    let view = cluster.view();
     let entry = view.namespace(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?;
-    let late = router.eventual.late(entry.record.id, limit as usize).map_err(|error| error.at(router.config.me))?;
+    let late = cluster.eventual.late(entry.record.id, limit as usize).map_err(|error| error.at(cluster.config.me))?;
     Ok(Response::Late(late))
 }
 
 /// Returns the answer to `ListLateHolders`.
-pub(crate) fn list_late_holders(router: &RouterState, name: &NamespaceName) -> Result<Response, Error> {
-    let view = router.view();
+pub(crate) fn list_late_holders(cluster: &Cluster, name: &NamespaceName) -> Result<Response, Error> {
+    let view = cluster.view();
     let record = &view.namespace(name).ok_or_else(|| Error::NamespaceNotFound { name: name.clone() })?.record;
     let mut holders = record.late_holders();
-    planted_bug!(router, LateWritesByPresentCopies, holders.retain(|_| record.owed.len() >= record.copies as usize));
+    planted_bug!(cluster, LateWritesByPresentCopies, holders.retain(|_| record.owed.len() >= record.copies as usize));
     Ok(Response::LateHolders(Vec::from_iter(holders)))
 }
 
 /// Logs and counts a step of a switch that this node has taken.
-pub(crate) fn log_step(router: &RouterState, name: &NamespaceName, before: &NamespaceRecord) {
-    let view = router.view();
+pub(super) fn log_step(cluster: &Cluster, name: &NamespaceName, before: &NamespaceRecord) {
+    let view = cluster.view();
     let Some(after) = view.namespace(name).map(|entry| &entry.record) else { return };
     let to = other_mode(before.mode);
     if after.epoch > before.epoch {
@@ -51,13 +51,13 @@ pub(crate) fn log_step(router: &RouterState, name: &NamespaceName, before: &Name
         let stopped_ms = past.map_or(0, |past| past.ended_ms.saturating_sub(past.sealed_ms));
         let took_ms = past.map_or(0, |past| past.ended_ms.saturating_sub(past.asked_ms));
         let owed = after.owed.len();
-        router
+        cluster
             .metrics
             .count(|metrics| (metrics.steps, metrics.completed) = (metrics.steps + 1, metrics.completed + 1));
         tracing::info!(namespace = %name, epoch = %after.epoch, mode = %to, took_ms, stopped_ms, owed, "switched");
     } else if let (Some(step), Some(was)) = (step_of(after), step_of(before)) {
         let given_up = step == SwitchStep::Gathering && was != SwitchStep::Gathering;
-        router.metrics.count(|metrics| {
+        cluster.metrics.count(|metrics| {
             metrics.steps += 1;
             metrics.given_up += u64::from(given_up);
         });

@@ -20,7 +20,7 @@ use crate::{
     replicas::fallback::{self, Fallback},
 };
 
-pub(crate) const CATALOG: EpochId = EpochId { namespace: NamespaceId::SYSTEM, epoch: Epoch::FIRST };
+pub(super) const CATALOG: EpochId = EpochId { namespace: NamespaceId::SYSTEM, epoch: Epoch::FIRST };
 
 /// A replica as of one moment.
 #[derive(Clone)]
@@ -148,7 +148,7 @@ impl Export {
     }
 
     /// Returns the fallback copy of a namespace, if the store has one.
-    pub(crate) fn of_fallback(
+    pub(super) fn of_fallback(
         store: &Arc<dyn Snapshot>,
         name: &NamespaceName,
         record: &NamespaceRecord,
@@ -324,7 +324,7 @@ impl Export {
 }
 
 /// Returns the header for all namespaces that are complete.
-pub(crate) fn header(view: &View, cluster: ClusterName, last_timestamp: Hlc, time_ms: u64) -> Header {
+pub(super) fn header(view: &View, cluster: ClusterName, last_timestamp: Hlc, time_ms: u64) -> Header {
     let complete = view.namespaces.iter().filter(|(name, entry)| {
         !name.is_system()
             && !view.is_restoring(name)
@@ -341,7 +341,7 @@ pub(crate) fn header(view: &View, cluster: ClusterName, last_timestamp: Hlc, tim
 }
 
 /// Returns the supplement of the header.
-pub(crate) fn supplement(view: &View) -> Supplement {
+pub(super) fn supplement(view: &View) -> Supplement {
     let names = |has: fn(&duet_proto::NamespaceSettings) -> bool| {
         let chosen = view.namespaces.iter().filter(|(_, entry)| has(view.settings_of(entry.record.id)));
         chosen.map(|(name, _)| name.clone()).collect()

@@ -21,11 +21,10 @@ use tokio::time::Instant;
 use crate::{
     catalog::{NamespaceRecord, View, namespace_info, plan},
     cluster::{
-        audit,
+        Cluster, audit,
         calls::{self, Question, Reply},
     },
     replicas::fallback::Fallback,
-    state::RouterState,
 };
 
 /// The data that a survivor has.
@@ -37,42 +36,46 @@ pub(crate) struct Remains {
 }
 
 pub(crate) async fn answer(
-    router: &RouterState,
+    cluster: &Cluster,
     requester: &Requester,
     request: &RecoveryRequest,
     deadline: Instant,
 ) -> Result<Response, Error> {
-    let view = router.view();
-    let generation = router.generations.latest();
-    match &approve(router, &generation, request, deadline).await? {
+    let view = cluster.view();
+    let generation = cluster.generations.latest();
+    match &approve(cluster, &generation, request, deadline).await? {
         RecoveryRequest::Survey => {
             return Ok(Response::Inventory(
-                inventory(router).await.map_err(|error| error.at(router.config.me))?.into(),
+                inventory(cluster).await.map_err(|error| error.at(cluster.config.me))?.into(),
             ));
         }
-        RecoveryRequest::Fence(next) => fence(router, requester, next).await?,
+        RecoveryRequest::Fence(next) => fence(cluster, requester, next).await?,
         _ if generation.number == 0 => return Err(Error::InvalidRequest { why: "no node was declared lost".into() }),
         RecoveryRequest::Suspend(groups) => {
-            drop(join_all(groups.iter().map(|group| take_step(router, *group, RecoveryStep::Suspend))).await)
+            drop(join_all(groups.iter().map(|group| take_step(cluster, *group, RecoveryStep::Suspend))).await)
         }
         RecoveryRequest::Force(groups) => {
             let mut bars_renewals = true;
-            planted_bug!(router, RestoredLeasesRenewed, bars_renewals = false);
+            planted_bug!(cluster, RestoredLeasesRenewed, bars_renewals = false);
             let steps = Vec::from_iter(groups.iter().map(|(group, learners)| {
                 let last = view.by_id.get(&group.namespace).map_or(0, |name| view.last_revision(name));
-                let mut revision = revision::above(last, router.clock.latest_ms());
-                planted_bug!(router, RecoveriesKeepRevisions, revision = 0);
-                take_step(router, *group, RecoveryStep::Force { learners: learners.clone(), revision, bars_renewals })
+                let mut revision = revision::above(last, cluster.clock.latest_ms());
+                planted_bug!(cluster, RecoveriesKeepRevisions, revision = 0);
+                take_step(
+                    cluster,
+                    *group,
+                    RecoveryStep::Force { learners: learners.clone(), revision, bars_renewals },
+                )
             }));
             join_all(steps).await;
         }
         RecoveryRequest::Repair(copies) => {
             let step = |view: &View| {
-                let (plan, step) = plan::recovery::repair(view, &generation, copies, router.clock.latest_ms())?;
+                let (plan, step) = plan::recovery::repair(view, &generation, copies, cluster.clock.latest_ms())?;
                 let detail = Some(format!("generation {}, {step}", generation.number));
-                Ok((plan, AuditEvent { detail, ..router.gate().event(requester, None, "recover") }))
+                Ok((plan, AuditEvent { detail, ..cluster.gate().event(requester, None, "recover") }))
             };
-            audit::change_in_steps(router, deadline, step).await?;
+            audit::change_in_steps(cluster, deadline, step).await?;
         }
     }
     Ok(Response::Done)
@@ -80,12 +83,12 @@ pub(crate) async fn answer(
 
 /// Returns the part of a request that this node finds due itself.
 async fn approve(
-    router: &RouterState,
+    cluster: &Cluster,
     generation: &Generation,
     request: &RecoveryRequest,
     deadline: Instant,
 ) -> Result<RecoveryRequest, Error> {
-    let view = router.view();
+    let view = cluster.view();
     let can_lose_data = match request {
         RecoveryRequest::Force(_) => true,
         RecoveryRequest::Repair(copies) => !copies.is_empty(),
@@ -95,21 +98,21 @@ async fn approve(
     if !can_lose_data || generation.number == 0 {
         return Ok(request.clone());
     }
-    planted_bug!(router, SurvivorsTrustTheCommand, return Ok(request.clone()));
+    planted_bug!(cluster, SurvivorsTrustTheCommand, return Ok(request.clone()));
 
     // This node's catalog may lack a survivor, and a survivor may have been removed since.
     let declared =
         generation.survivors.iter().copied().filter(|node| !view.nodes.contains_key(node) || view.is_active(*node));
-    let nodes = BTreeSet::from_iter(declared.chain(survivors).chain([router.config.me]));
-    let (survey, fallbacks) = survey(router, &nodes, deadline).await?;
-    let approved = survey.approve(generation, router.config.me, request);
+    let nodes = BTreeSet::from_iter(declared.chain(survivors).chain([cluster.config.me]));
+    let (survey, fallbacks) = survey(cluster, &nodes, deadline).await?;
+    let approved = survey.approve(generation, cluster.config.me, request);
 
     if let RecoveryRequest::Repair(all) = &approved
         && let Some(orphan) =
             all.iter().find(|copies| copies.whole.is_empty() && fallbacks.contains(&copies.namespace))
     {
         let name = &survey.newest().namespaces[&orphan.namespace].info.name;
-        let version = &router.config.build.version;
+        let version = &cluster.config.build.version;
         let why = format!(
             "this step would delete the fallback copy of {name}; recover with duet {version}, which restores it"
         );
@@ -120,17 +123,17 @@ async fn approve(
 
 /// Asks the survivors for their replicas. Also returns the namespaces of which one has a fallback copy.
 async fn survey(
-    router: &RouterState,
+    cluster: &Cluster,
     nodes: &BTreeSet<NodeId>,
     deadline: Instant,
 ) -> Result<(Survey, BTreeSet<NamespaceId>), Error> {
-    let replies = join_all(nodes.iter().map(|node| calls::ask(router, *node, Question::Remains, deadline))).await;
+    let replies = join_all(nodes.iter().map(|node| calls::ask(cluster, *node, Question::Remains, deadline))).await;
     let mut inventories = BTreeMap::new();
     let mut fallbacks = BTreeSet::new();
     for (node, reply) in nodes.iter().zip(replies) {
         let Some(Reply::Remains(remains)) = reply else {
             let why = format!("it cannot check a step of the recovery, because node {node} does not answer it");
-            return Err(Error::Unavailable { node: router.config.me, why });
+            return Err(Error::Unavailable { node: cluster.config.me, why });
         };
         inventories.insert(*node, remains.inventory);
         fallbacks.extend(remains.fallbacks);
@@ -138,13 +141,13 @@ async fn survey(
     Ok((Survey(inventories), fallbacks))
 }
 
-pub(crate) async fn remains(router: &RouterState) -> Result<Remains, StoreError> {
+pub(crate) async fn remains(cluster: &Cluster) -> Result<Remains, StoreError> {
     // A fallback copy is stored before its replica is deleted, so this order misses none.
-    let inventory = inventory(router).await?;
+    let inventory = inventory(cluster).await?;
     let mut fallbacks = BTreeSet::new();
-    for (name, entry) in &router.view().namespaces {
-        if entry.record.holds(router.config.me)
-            && Fallback::find(&**router.strong.store(), name, &entry.record)?.is_some()
+    for (name, entry) in &cluster.view().namespaces {
+        if entry.record.holds(cluster.config.me)
+            && Fallback::find(&**cluster.strong.store(), name, &entry.record)?.is_some()
         {
             fallbacks.insert(entry.record.id);
         }
@@ -153,10 +156,10 @@ pub(crate) async fn remains(router: &RouterState) -> Result<Remains, StoreError>
 }
 
 /// Records a generation on the disk, and then refuses its lost nodes.
-async fn fence(router: &RouterState, requester: &Requester, next: &Generation) -> Result<(), Error> {
-    let _turn = router.generations.turn().await;
-    let me = router.config.me;
-    let known = router.generations.latest();
+async fn fence(cluster: &Cluster, requester: &Requester, next: &Generation) -> Result<(), Error> {
+    let _turn = cluster.generations.turn().await;
+    let me = cluster.config.me;
+    let known = cluster.generations.latest();
     let refuse = |why: String| Err(Error::InvalidRequest { why });
     if known == *next {
         return Ok(());
@@ -168,41 +171,41 @@ async fn fence(router: &RouterState, requester: &Requester, next: &Generation) -
     {
         return refuse(format!("node {me} has taken part in another recovery, with other survivors"));
     }
-    if let Some(node) = connected(router).into_iter().find(|node| next.is_lost(*node)) {
+    if let Some(node) = connected(cluster).into_iter().find(|node| next.is_lost(*node)) {
         return refuse(format!("node {node} is not lost: node {me} is connected to it"));
     }
-    async { router.committer.submit(generation_batch(next)?).await }.await.map_err(|error| error.at(me))?;
+    async { cluster.committer.submit(generation_batch(next)?).await }.await.map_err(|error| error.at(me))?;
     tracing::warn!(
         by = %requester,
         generation = next.number,
         survivors = ?next.survivors,
         "an administrator has declared the other nodes lost"
     );
-    router.generations.advance(next);
+    cluster.generations.advance(next);
     Ok(())
 }
 
 /// Takes a step for one replica. The next survey shows whether it has worked.
-async fn take_step(router: &RouterState, GroupTerm { namespace, epoch, term }: GroupTerm, step: RecoveryStep) {
-    if let Err(error) = router.strong.recover(EpochId { namespace, epoch }, term, step).await {
+async fn take_step(cluster: &Cluster, GroupTerm { namespace, epoch, term }: GroupTerm, step: RecoveryStep) {
+    if let Err(error) = cluster.strong.recover(EpochId { namespace, epoch }, term, step).await {
         tracing::info!(%namespace, %error, "a step of the recovery must be repeated");
     }
 }
 
-fn connected(router: &RouterState) -> Vec<NodeId> {
-    router.monitor.sensors.get().map(|sensors| sensors.connected()).unwrap_or_default()
+fn connected(cluster: &Cluster) -> Vec<NodeId> {
+    cluster.monitor.sensors.get().map(|sensors| sensors.connected()).unwrap_or_default()
 }
 
-async fn inventory(router: &RouterState) -> Result<Inventory, StoreError> {
-    let mut logs = router.strong.logs().await;
-    let view = router.view();
+async fn inventory(cluster: &Cluster) -> Result<Inventory, StoreError> {
+    let mut logs = cluster.strong.logs().await;
+    let view = cluster.view();
     let mut namespaces = BTreeMap::new();
-    let replaced = replaced_names(router, &view);
+    let replaced = replaced_names(cluster, &view);
     for (name, entry) in &view.namespaces {
         let record = &entry.record;
         let id = EpochId { namespace: record.id, epoch: record.epoch };
         let log = logs.remove(&id);
-        let replica = match replica(router, record, id, log.as_ref().map(|log| log.last))? {
+        let replica = match replica(cluster, record, id, log.as_ref().map(|log| log.last))? {
             // The recovery must wait for the fallback copy.
             Replica::Empty if replaced.contains(name) => Replica::Missing,
             replica => replica,
@@ -221,42 +224,43 @@ async fn inventory(router: &RouterState) -> Result<Inventory, StoreError> {
         );
     }
     Ok(Inventory {
-        generation: router.generations.latest(),
+        generation: cluster.generations.latest(),
         version: view.version,
         nodes: view.active().map(|(node, entry)| (node, entry.record.boot > Boot(0))).collect(),
         next_node: view.next.as_ref().map(|next| next.record.node).unwrap_or_default(),
-        connected: connected(router),
+        connected: connected(cluster),
         namespaces,
     })
 }
 
 /// Returns the names for which this node still has the replica of an earlier namespace.
-fn replaced_names(router: &RouterState, view: &View) -> BTreeSet<NamespaceName> {
-    let strong = router.strong.groups().into_iter().map(|group| (group.id, group.name));
-    let eventual = router.eventual.replicas().into_iter().map(|replica| (replica.id, replica.name));
+fn replaced_names(cluster: &Cluster, view: &View) -> BTreeSet<NamespaceName> {
+    let strong = cluster.strong.groups().into_iter().map(|group| (group.id, group.name));
+    let eventual = cluster.eventual.replicas().into_iter().map(|replica| (replica.id, replica.name));
     strong.chain(eventual).filter(|(id, _)| view.is_deleted(id.namespace)).map(|(_, name)| name).collect()
 }
 
 /// Returns the state of the local replica. `last` is the end of its log.
 fn replica(
-    router: &RouterState,
+    cluster: &Cluster,
     record: &NamespaceRecord,
     id: EpochId,
     last: Option<u64>,
 ) -> Result<Replica, StoreError> {
-    let has_failed = router.strong.group(id.namespace, id.epoch).is_some_and(|group| group.failed.is_some())
-        || router.eventual.replicas_of(id.namespace).iter().any(|replica| replica.failed.is_some());
+    let has_failed = cluster.strong.group(id.namespace, id.epoch).is_some_and(|group| group.failed.is_some())
+        || cluster.eventual.replicas_of(id.namespace).iter().any(|replica| replica.failed.is_some());
     Ok(match (record.mode, last) {
         _ if has_failed => Replica::Failed,
         (Mode::Strong, Some(0)) => Replica::Empty,
-        (Mode::Strong, Some(last)) if let Some(applied) = router.strong.state(id.namespace, id.epoch)? => {
+        (Mode::Strong, Some(last)) if let Some(applied) = cluster.strong.state(id.namespace, id.epoch)? => {
             // Without a leader, the end of the log is not applied, but a recovery keeps it.
-            let waiting = router
+            let waiting = cluster
                 .strong
                 .group(id.namespace, id.epoch)
                 .filter(|group| group.leader.is_none() && last > applied.applied.index);
             let replayed = waiting.and_then(|group| {
-                strong::Image::replayed(&*router.strong.store().snapshot(), id, &group.name, router.config.me).ok()?
+                strong::Image::replayed(&*cluster.strong.store().snapshot(), id, &group.name, cluster.config.me)
+                    .ok()?
             });
             let state = replayed.map_or(applied, |image| image.state);
             Replica::Whole {
@@ -265,7 +269,7 @@ fn replica(
                 coverage: record.coverage(Stamp { epoch: id.epoch, ..state.last }, None),
             }
         }
-        (Mode::Eventual, _) if router.eventual.replica(id).is_some() => Image::read(&**router.strong.store(), id)?
+        (Mode::Eventual, _) if cluster.eventual.replica(id).is_some() => Image::read(&**cluster.strong.store(), id)?
             .map_or(Replica::Empty, |image| Replica::Whole {
                 keys: image.summary.unwrap_or_default().keys,
                 sealed: false,

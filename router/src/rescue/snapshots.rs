@@ -14,7 +14,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    captures,
+    Rescue, captures,
     export::{self, CATALOG},
 };
 use crate::{
@@ -22,10 +22,8 @@ use crate::{
         View,
         plan::{predecessor, restore},
     },
-    cluster::{audit, calls, monitor, voters},
+    cluster::{Cluster, audit, calls, engines, monitor, voters},
     replicas::{held_locks, staging},
-    router::Router,
-    state::RouterState,
 };
 
 /// The time between two searches for saves and restores that have gone silent.
@@ -34,44 +32,44 @@ const CLEAN_UP: Duration = Duration::from_secs(5);
 const MEMBER_PATIENCE: Duration = Duration::from_secs(3);
 
 pub(crate) async fn answer(
-    handle: &Router,
+    rescue: &Rescue,
     requester: &Requester,
     request: &Request,
     deadline: Instant,
 ) -> Result<Answer, Error> {
-    let router = &*handle.state;
-    let event = |name, action| router.gate().event(requester, name, action);
-    let now_ms = router.clock.now_ms();
+    let cluster = &*rescue.cluster;
+    let event = |name, action| cluster.gate().event(requester, name, action);
+    let now_ms = cluster.clock.now_ms();
     match request {
         Request::Describe => {
             // A snapshot matters most when the catalog has no quorum.
-            router.gate().catch_up().await;
-            router.gate().note(requester, None, "ok", || event(None, "begin snapshot"));
-            let view = router.view();
-            let node = router.config.me;
-            let state = router
+            cluster.gate().catch_up().await;
+            cluster.gate().note(requester, None, "ok", || event(None, "begin snapshot"));
+            let view = cluster.view();
+            let node = cluster.config.me;
+            let state = cluster
                 .strong
                 .state(CATALOG.namespace, CATALOG.epoch)
                 .map_err(|error| error.at(node))?
                 .filter(|_| view.next.is_some());
             let state = state.ok_or_else(|| Error::Unavailable { node, why: "it has no catalog yet".into() })?;
             return Ok(Answer::Description(
-                export::header(&view, router.config.cluster.clone(), state.last.hlc, now_ms),
-                handle.topology().namespaces,
+                export::header(&view, cluster.config.cluster.clone(), state.last.hlc, now_ms),
+                engines::namespaces(cluster),
             ));
         }
-        Request::Supplement => return Ok(Answer::Supplement(export::supplement(&router.view()))),
-        Request::Frontier(name) => return captures::frontier(router, name).map(Answer::Frontier),
+        Request::Supplement => return Ok(Answer::Supplement(export::supplement(&cluster.view()))),
+        Request::Frontier(name) => return captures::frontier(cluster, name).map(Answer::Frontier),
         Request::Open { name, history, local, frontiers } => {
             return Ok(Answer::Opened(
-                captures::open(router, name, (*history, *local), frontiers, deadline).await?.into(),
+                captures::open(rescue, name, (*history, *local), frontiers, deadline).await?.into(),
             ));
         }
         Request::Read(cursor) | Request::ReadWithAnswers(cursor) => {
-            return captures::read(router, cursor).await.map(|(block, next)| Answer::Block(block, next));
+            return captures::read(rescue, cursor).await.map(|(block, next)| Answer::Block(block, next));
         }
         Request::NoteSaved(time_ms) => {
-            audit::change(router, event(None, "complete snapshot"), deadline, |view| {
+            audit::change(cluster, event(None, "complete snapshot"), deadline, |view| {
                 Ok(restore::note_saved(view, now_ms.min(*time_ms)))
             })
             .await?
@@ -85,8 +83,8 @@ pub(crate) async fn answer(
                     plan
                 })
             };
-            audit::change(router, event(None, "begin restore"), deadline, begin).await?;
-            router
+            audit::change(cluster, event(None, "begin restore"), deadline, begin).await?;
+            cluster
                 .strong
                 .propose(
                     CATALOG.namespace,
@@ -98,58 +96,62 @@ pub(crate) async fn answer(
             return Ok(Answer::Begun(first));
         }
         Request::Renew(first) => {
-            audit::change(router, event(None, "continue restore"), deadline, |view| restore::renew(view, *first))
+            audit::change(cluster, event(None, "continue restore"), deadline, |view| restore::renew(view, *first))
                 .await?
         }
         Request::Place { name, members, staged } => {
-            router.catalog.refresh(deadline).await?;
-            check_replaceable(router, name, deadline).await?;
-            let view = router.view();
-            return restore::place(&view, name, *members, staged, &monitor::away(router, &view)).map(Answer::Members);
+            cluster.catalog.refresh(deadline).await?;
+            check_replaceable(cluster, name, deadline).await?;
+            let view = cluster.view();
+            return restore::place(&view, name, *members, staged, &monitor::away(cluster, &view))
+                .map(Answer::Members);
         }
-        Request::Load { id, number, block } => staging::load(router, *id, *number, block.clone(), deadline).await?,
-        Request::Publish(new) => publish(router, event(Some(&new.name), "restore snapshot"), new, deadline).await?,
+        Request::Load { id, number, block } => {
+            staging::load(&rescue.replicas, *id, *number, block.clone(), deadline).await?
+        }
+        Request::Publish(new) => publish(cluster, event(Some(&new.name), "restore snapshot"), new, deadline).await?,
         Request::RestoreSettings { header, replace_rights } => {
-            audit::change(router, event(None, "restore settings"), deadline, |view| {
+            audit::change(cluster, event(None, "restore settings"), deadline, |view| {
                 restore::settings(view, header, *replace_rights)
             })
             .await?
         }
         Request::End(first) => {
-            audit::change(router, event(None, "end restore"), deadline, |view| Ok(restore::end(view, *first))).await?
+            audit::change(cluster, event(None, "end restore"), deadline, |view| Ok(restore::end(view, *first)))
+                .await?
         }
     }
     Ok(Answer::Done)
 }
 
 /// Gives a loaded namespace its name, and waits until it serves.
-async fn publish(router: &RouterState, event: AuditEvent, new: &Publication, deadline: Instant) -> Result<(), Error> {
-    router.catalog.refresh(deadline).await?;
-    if router.view().by_id(new.id).is_none() {
-        check_replaceable(router, &new.name, deadline).await?;
+async fn publish(cluster: &Cluster, event: AuditEvent, new: &Publication, deadline: Instant) -> Result<(), Error> {
+    cluster.catalog.refresh(deadline).await?;
+    if cluster.view().by_id(new.id).is_none() {
+        check_replaceable(cluster, &new.name, deadline).await?;
     }
 
     let time = moment(new.saved.time_ms);
     let detail = Some(format!("{} as of {time}, digest {}", new.saved.name, new.contents.summary.digest));
     let plan = |view: &View| {
-        let now_ms = router.clock.now_ms();
+        let now_ms = cluster.clock.now_ms();
         let mut revision = restore::next_revision(view, new, now_ms);
-        planted_bug!(router, RestoresKeepRevisions, revision = new.saved.timeline.revision);
+        planted_bug!(cluster, RestoresKeepRevisions, revision = new.saved.timeline.revision);
         restore::publish(view, new, revision, now_ms)
     };
-    audit::change(router, AuditEvent { detail, ..event }, deadline, plan).await?;
+    audit::change(cluster, AuditEvent { detail, ..event }, deadline, plan).await?;
 
-    router.catalog.view.until(deadline, |view| predecessor::awaited(view, &new.name).is_none()).await;
-    let Some(earlier) = predecessor::awaited(&router.view(), &new.name) else { return Ok(()) };
+    cluster.catalog.view.until(deadline, |view| predecessor::awaited(view, &new.name).is_none()).await;
+    let Some(earlier) = predecessor::awaited(&cluster.view(), &new.name) else { return Ok(()) };
     let why = format!("{} is restored, but does not serve yet: {}", new.name, predecessor::explain(&earlier));
     Err(Error::OutcomeUnknown { why })
 }
 
 /// Refuses to replace a namespace if too few members answer to end it. Its successor could not serve.
-async fn check_replaceable(router: &RouterState, name: &NamespaceName, deadline: Instant) -> Result<(), Error> {
-    let Some(mut earlier) = predecessor::of(&router.view(), name) else { return Ok(()) };
-    let deadline = deadline.min(Instant::now() + MEMBER_PATIENCE + router.catalog.margin());
-    let ask = |node| async move { calls::answers(router, node, deadline).await.then_some(node) };
+async fn check_replaceable(cluster: &Cluster, name: &NamespaceName, deadline: Instant) -> Result<(), Error> {
+    let Some(mut earlier) = predecessor::of(&cluster.view(), name) else { return Ok(()) };
+    let deadline = deadline.min(Instant::now() + MEMBER_PATIENCE + cluster.catalog.margin());
+    let ask = |node| async move { calls::answers(cluster, node, deadline).await.then_some(node) };
     let mut answers = FuturesUnordered::from_iter(earlier.members.iter().copied().map(ask));
     while let Some(answered) = answers.next().await {
         earlier.members.retain(|member| Some(*member) != answered);
@@ -174,25 +176,26 @@ pub(crate) fn held_back(view: &View) -> Vec<(NamespaceName, String)> {
 }
 
 /// Ends the saves and restores whose clients have gone. Runs until the router ends.
-pub(crate) async fn clean_up(router: &RouterState) -> Error {
+pub(crate) async fn clean_up(rescue: &Rescue) -> Error {
+    let cluster = &*rescue.cluster;
     // For each renewal, the time since which this node has seen it as the catalog's leader.
     let mut seen: BTreeMap<Stamp, Instant> = BTreeMap::new();
     loop {
         sleep(CLEAN_UP).await;
-        router.replicas.captures.drop_idle();
-        router.replicas.held_states.drop_idle();
-        let view = router.view();
+        rescue.captures.drop_idle();
+        rescue.serving.drop_idle_states();
+        let view = cluster.view();
         let before = std::mem::take(&mut seen);
-        if voters::led_group(router).is_none() {
+        if voters::led_group(cluster).is_none() {
             continue;
         }
-        held_locks::clean_up(router, &view).await;
+        held_locks::clean_up(cluster, &view).await;
         for (first, renewal) in Vec::from_iter(view.restores.iter().map(|(first, entry)| (*first, entry.stamp))) {
             let since = *seen.entry(renewal).or_insert(before.get(&renewal).copied().unwrap_or_else(Instant::now));
             if since.elapsed() >= Duration::from_millis(RESTORE_LEASE_MS) {
-                let event = audit::own_event(router, None, "end restore", "its client has gone silent".into());
+                let event = audit::own_event(cluster, None, "end restore", "its client has gone silent".into());
                 // After a failure, the next search finds it again.
-                let _ = audit::execute_as(router, &restore::end(&view, first), event).await;
+                let _ = audit::execute_as(cluster, &restore::end(&view, first), event).await;
             }
         }
     }

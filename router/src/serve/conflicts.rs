@@ -32,13 +32,14 @@ use tokio::time::{Instant, sleep_until};
 
 use self::list::List;
 pub(crate) use self::list::Version;
+use super::Serving;
 use crate::{
     catalog::NamespaceRecord,
     cluster::{
+        Cluster,
         calls::{self, Question, Reply},
         monitor,
     },
-    state::RouterState,
 };
 
 /// The time between two looks at the lists.
@@ -101,7 +102,7 @@ impl ConflictLists {
     }
 
     /// Notes that an engine may have found conflicts.
-    pub(crate) fn expect(&self, id: NamespaceId) {
+    pub(super) fn expect(&self, id: NamespaceId) {
         self.of(id).progress.lock().found = Some(Instant::now());
     }
 
@@ -125,33 +126,34 @@ impl Progress {
 }
 
 /// Answers a client's request for the list.
-pub(crate) async fn answer(router: &RouterState, record: &NamespaceRecord, op: &Op) -> Result<Answer, Error> {
+pub(super) async fn answer(serving: &Serving, record: &NamespaceRecord, op: &Op) -> Result<Answer, Error> {
+    let cluster = &*serving.cluster;
     let mut is_list_full = false;
     let outcome = async {
-        let list = update(router, record.id, Vec::new()).await?;
-        is_list_full = list.is_full(room(&router.view(), record.id));
+        let list = update(serving, record.id, Vec::new()).await?;
+        is_list_full = list.is_full(room(&cluster.view(), record.id));
         if let Op::Conflicts(scan) = op {
-            return page(router, record.id, &list, scan).map(Some);
+            return page(cluster, record.id, &list, scan).map(Some);
         }
         // The client has a right to this key only.
         let Op::Dismiss { key, id } = op else { return Ok(None) };
         let Some(head) = list.get(*id).filter(|head| head.key == key || !head.version.is_open) else {
             return Ok(None);
         };
-        update(router, record.id, vec![Listed::Dismissed(*id, head.version.found_ms)]).await?;
+        update(serving, record.id, vec![Listed::Dismissed(*id, head.version.found_ms)]).await?;
         Ok(Some(Outcome::Written(Stamp::default())))
     };
     // Another member may have it, so the client asks them all.
     let unknown = || Error::Compacted { why: "the list has no such conflict".into(), first: None };
-    let outcome = outcome.await.map_err(|error| error.at(router.config.me))?.ok_or_else(unknown)?;
-    let leader = router.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
+    let outcome = outcome.await.map_err(|error| error.at(cluster.config.me))?.ok_or_else(unknown)?;
+    let leader = cluster.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
     Ok(Answer {
         outcome,
         meta: Meta { epoch: record.epoch, mode: record.mode, leader, is_list_full, ..Meta::default() },
     })
 }
 
-fn page(router: &RouterState, id: NamespaceId, list: &List, scan: &ConflictScan) -> Result<Outcome, StoreError> {
+fn page(cluster: &Cluster, id: NamespaceId, list: &List, scan: &ConflictScan) -> Result<Outcome, StoreError> {
     let known = BTreeSet::from_iter(&scan.known);
     let mut conflicts = Vec::new();
     let mut bytes = 0;
@@ -162,7 +164,7 @@ fn page(router: &RouterState, id: NamespaceId, list: &List, scan: &ConflictScan)
         if bytes >= PAGE_BYTES.get() {
             return Ok(Outcome::Conflicts { conflicts, more: true });
         }
-        if let Some(Listed::Open(conflict)) = rows::get(&**router.strong.store(), id, conflict)? {
+        if let Some(Listed::Open(conflict)) = rows::get(&**cluster.strong.store(), id, conflict)? {
             bytes += head.bytes;
             conflicts.push(*conflict);
         }
@@ -172,22 +174,22 @@ fn page(router: &RouterState, id: NamespaceId, list: &List, scan: &ConflictScan)
 
 /// Returns the offered entries that this node lacks, if it has the namespace.
 pub(crate) async fn wanted(
-    router: &RouterState,
+    serving: &Serving,
     id: NamespaceId,
     offered: Vec<(ConflictId, Version)>,
 ) -> Option<Vec<ConflictId>> {
-    let list = update_for_peer(router, id, Vec::new()).await?;
+    let list = update_for_peer(serving, id, Vec::new()).await?;
     Some(offered.into_iter().filter(|(id, version)| list.lacks(*id, *version)).map(|(id, _)| id).collect())
 }
 
 /// Stores the entries of another member, if this node has the namespace.
-pub(crate) async fn take(router: &RouterState, id: NamespaceId, entries: Vec<Listed>) -> Option<()> {
-    update_for_peer(router, id, entries).await.map(drop)
+pub(crate) async fn take(serving: &Serving, id: NamespaceId, entries: Vec<Listed>) -> Option<()> {
+    update_for_peer(serving, id, entries).await.map(drop)
 }
 
-async fn update_for_peer(router: &RouterState, id: NamespaceId, entries: Vec<Listed>) -> Option<List> {
-    router.view().by_id(id).filter(|(_, record)| record.holds(router.config.me))?;
-    update(router, id, entries).await.ok()
+async fn update_for_peer(serving: &Serving, id: NamespaceId, entries: Vec<Listed>) -> Option<List> {
+    serving.cluster.view().by_id(id).filter(|(_, record)| record.holds(serving.cluster.config.me))?;
+    update(serving, id, entries).await.ok()
 }
 
 /// Returns the size that the list of a namespace may have, in bytes.
@@ -197,10 +199,11 @@ fn room(view: &crate::catalog::View, id: NamespaceId) -> usize {
 }
 
 /// Merges entries and the conflicts that the engines have found into the list, durably. Returns the list.
-async fn update(router: &RouterState, id: NamespaceId, mut entries: Vec<Listed>) -> Result<List, StoreError> {
-    let shared = router.requests.conflicts.of(id);
-    let view = router.view();
-    let store = &**router.strong.store();
+async fn update(serving: &Serving, id: NamespaceId, mut entries: Vec<Listed>) -> Result<List, StoreError> {
+    let cluster = &*serving.cluster;
+    let shared = serving.conflicts.of(id);
+    let view = cluster.view();
+    let store = &**cluster.strong.store();
     let mut batch = Batch::new();
     let mut guard = shared.list.lock().await;
     if guard.is_none() {
@@ -212,24 +215,25 @@ async fn update(router: &RouterState, id: NamespaceId, mut entries: Vec<Listed>)
     // Before that time there are only the store's markers of deleted rows.
     let from_ms = latest_ms.saturating_sub(WRITTEN_WITHIN.as_millis() as u64);
     for conflict in rows::take_found(store, id, from_ms, limits::CONFLICT_BYTES, &mut batch)? {
-        *latest_ms = conflict.found_ms.max(*latest_ms).min(router.clock.now_ms());
+        *latest_ms = conflict.found_ms.max(*latest_ms).min(cluster.clock.now_ms());
         entries.push(Listed::Open(conflict.into()));
     }
-    let changed = list.merge(entries, room(&view, id), router.clock.now_ms());
+    let changed = list.merge(entries, room(&view, id), cluster.clock.now_ms());
     changed.iter().for_each(|(conflict, entry)| rows::set(&mut batch, id, *conflict, entry.as_ref()));
     shared.open.store(list.count_open(), Relaxed);
     shared.progress.lock().changes += u64::from(!changed.is_empty());
     if !batch.is_empty() {
-        router.committer.submit(batch).await?;
+        cluster.committer.submit(batch).await?;
     }
     Ok(list.clone())
 }
 
 /// Keeps the lists of all members equal. Runs until the router ends.
-pub(crate) async fn run(router: &RouterState) -> Error {
-    for id in router.eventual.with_stash().unwrap_or_default() {
-        if rows::exist(&**router.strong.store(), id).unwrap_or(true) {
-            router.requests.conflicts.expect(id);
+pub(crate) async fn run(serving: &Serving) -> Error {
+    let cluster = &*serving.cluster;
+    for id in cluster.eventual.with_stash().unwrap_or_default() {
+        if rows::exist(&**cluster.strong.store(), id).unwrap_or(true) {
+            serving.conflicts.expect(id);
         }
     }
     let mut running = FuturesUnordered::new();
@@ -247,42 +251,43 @@ pub(crate) async fn run(router: &RouterState) -> Error {
             }
             () = sleep_until(due) => due = Instant::now() + TICK,
         }
-        router.eventual.take_conflicted().into_iter().for_each(|id| router.requests.conflicts.expect(id));
-        for id in router.requests.conflicts.0.lock().keys().copied().filter(|id| busy.insert(*id)) {
-            running.push(async move { (id, maintain(router, id).await) });
+        cluster.eventual.take_conflicted().into_iter().for_each(|id| serving.conflicts.expect(id));
+        for id in serving.conflicts.0.lock().keys().copied().filter(|id| busy.insert(*id)) {
+            running.push(async move { (id, maintain(serving, id).await) });
         }
     }
 }
 
 /// Sends a list to the members that may lack it. A former member then deletes its own.
-async fn maintain(router: &RouterState, id: NamespaceId) -> Result<(), StoreError> {
-    let shared = router.requests.conflicts.of(id);
-    let view = router.view();
-    let me = router.config.me;
+async fn maintain(serving: &Serving, id: NamespaceId) -> Result<(), StoreError> {
+    let cluster = &*serving.cluster;
+    let shared = serving.conflicts.of(id);
+    let view = cluster.view();
+    let me = cluster.config.me;
     let Some((_, record)) = view.by_id(id) else {
-        return if view.is_deleted(id) { remove(router, id, &shared).await } else { Ok(()) };
+        return if view.is_deleted(id) { remove(serving, id, &shared).await } else { Ok(()) };
     };
     if shared.progress.lock().found.is_some_and(|at| at.elapsed() < WRITTEN_WITHIN) {
-        update(router, id, Vec::new()).await?;
+        update(serving, id, Vec::new()).await?;
     }
     let (edition, mut behind) = {
         let mut progress = shared.progress.lock();
-        planted_bug!(router, ListsIgnoreMembers, {
+        planted_bug!(cluster, ListsIgnoreMembers, {
             progress.spread.values_mut().for_each(|(edition, _)| edition.members_version = record.version);
         });
         (progress.edition(record), progress.behind(record))
     };
     if behind.is_empty() {
-        return if record.holds(me) { Ok(()) } else { remove(router, id, &shared).await };
+        return if record.holds(me) { Ok(()) } else { remove(serving, id, &shared).await };
     }
-    let away = monitor::away(router, &view);
+    let away = monitor::away(cluster, &view);
     behind.retain(|node| !away.contains(node));
-    planted_bug!(router, ConflictsNotSpread, behind.clear());
+    planted_bug!(cluster, ConflictsNotSpread, behind.clear());
     if !behind.is_empty() {
-        let list = &update(router, id, Vec::new()).await?;
+        let list = &update(serving, id, Vec::new()).await?;
         let shared = &shared;
         let spread = |node| async move {
-            if node == me || send(router, id, list, node).await.is_some() {
+            if node == me || send(cluster, id, list, node).await.is_some() {
                 shared.progress.lock().spread.insert(node, (edition, Instant::now()));
             }
         };
@@ -291,13 +296,13 @@ async fn maintain(router: &RouterState, id: NamespaceId) -> Result<(), StoreErro
     Ok(())
 }
 
-async fn send(router: &RouterState, id: NamespaceId, list: &List, to: NodeId) -> Option<()> {
+async fn send(cluster: &Cluster, id: NamespaceId, list: &List, to: NodeId) -> Option<()> {
     let ask = |question, bytes: usize| {
         calls::ask(
-            router,
+            cluster,
             to,
             question,
-            Instant::now() + PATIENCE + router.catalog.margin() + TIME_PER_BYTE * bytes as u32,
+            Instant::now() + PATIENCE + cluster.catalog.margin() + TIME_PER_BYTE * bytes as u32,
         )
     };
     let offered = Vec::from_iter(list.heads().into_iter().map(|(id, head)| (id, head.version)));
@@ -312,7 +317,7 @@ async fn send(router: &RouterState, id: NamespaceId, list: &List, to: NodeId) ->
             && let Some(conflict) = wanted.pop()
         {
             bytes += list.get(conflict)?.bytes;
-            entries.extend(rows::get(&**router.strong.store(), id, conflict).ok()?);
+            entries.extend(rows::get(&**cluster.strong.store(), id, conflict).ok()?);
         }
         ask(Question::TakeConflicts(id, entries), bytes).await?;
     }
@@ -320,20 +325,21 @@ async fn send(router: &RouterState, id: NamespaceId, list: &List, to: NodeId) ->
 }
 
 /// Deletes the list of this node, unless the list or the members have changed while it waited for the lock.
-async fn remove(router: &RouterState, id: NamespaceId, shared: &Arc<SharedList>) -> Result<(), StoreError> {
+async fn remove(serving: &Serving, id: NamespaceId, shared: &Arc<SharedList>) -> Result<(), StoreError> {
+    let cluster = &*serving.cluster;
     let mut list = shared.list.lock().await;
     let is_needed = |record: &NamespaceRecord| {
-        record.holds(router.config.me) || !shared.progress.lock().behind(record).is_empty()
+        record.holds(cluster.config.me) || !shared.progress.lock().behind(record).is_empty()
     };
-    if router.view().by_id(id).is_some_and(|(_, record)| is_needed(record)) {
+    if cluster.view().by_id(id).is_some_and(|(_, record)| is_needed(record)) {
         return Ok(());
     }
 
     let mut batch = Batch::new();
     rows::clear(&mut batch, id);
-    router.committer.submit(batch).await?;
+    cluster.committer.submit(batch).await?;
     *list = None;
     shared.open.store(0, Relaxed);
-    router.requests.conflicts.forget(id, shared);
+    serving.conflicts.forget(id, shared);
     Ok(())
 }

@@ -10,11 +10,11 @@ use duet_proto::{Answer, DataRequest, Epoch, Error, Meta, Mode, Outcome, Token, 
 
 use crate::{
     catalog::{NamespaceRecord, plan::other_mode},
-    state::RouterState,
+    cluster::Cluster,
 };
 
 /// How a request relates to the current epoch.
-pub(crate) enum EpochCheck {
+pub(super) enum EpochCheck {
     /// The engine serves it, with this token.
     Serve(Option<Token>),
     /// It ran in an earlier epoch, with this answer.
@@ -22,14 +22,14 @@ pub(crate) enum EpochCheck {
 }
 
 /// Compares a request with the current epoch.
-pub(crate) fn check_epoch(
-    router: &RouterState,
+pub(super) fn check_epoch(
+    cluster: &Cluster,
     record: &NamespaceRecord,
     request: &DataRequest,
 ) -> Result<EpochCheck, Error> {
     let token = current_token(record, &request.tokens)?;
     let mut covered = request.tokens.iter().try_for_each(|token| check_covered(record, token));
-    planted_bug!(router, TokenOfAnyEpoch, covered = Ok(()));
+    planted_bug!(cluster, TokenOfAnyEpoch, covered = Ok(()));
     covered?;
     if !request.op.is_write() {
         return Ok(EpochCheck::Serve(token));
@@ -40,7 +40,7 @@ pub(crate) fn check_epoch(
         let mode = record.mode;
         Err(Error::EpochChanged { namespace, epoch, mode })
     };
-    if let Some(answer) = saved_answer(router, record, request)? {
+    if let Some(answer) = saved_answer(cluster, record, request)? {
         return Ok(EpochCheck::Ran(Box::new(answer)));
     }
     match &request.attempt {
@@ -58,13 +58,13 @@ pub(crate) fn check_epoch(
             // the new epoch.
             Mode::Strong => {
                 planted_bug!(
-                    router,
+                    cluster,
                     EarlierTriesRun,
                     if record.mode == Mode::Strong {
                         return Ok(EpochCheck::Serve(token));
                     }
                 );
-                match recall(router, record, attempt)? {
+                match recall(cluster, record, attempt)? {
                     Some(answer) => Ok(EpochCheck::Ran(Box::new(answer))),
                     None => changed(),
                 }
@@ -81,7 +81,7 @@ pub(crate) fn check_epoch(
 
 /// Returns the answer that a snapshot has saved for an idempotency key. In strong mode, the group itself finds it.
 fn saved_answer(
-    router: &RouterState,
+    cluster: &Cluster,
     record: &NamespaceRecord,
     request: &DataRequest,
 ) -> Result<Option<Result<Answer, Error>>, Error> {
@@ -90,8 +90,8 @@ fn saved_answer(
         return Ok(None);
     }
     let table = Epoch(record.epoch.0 - 1);
-    let recalled = router.strong.recall(record.id, table, &WriteId { session, ..attempt });
-    Ok(match recalled.map_err(|error| error.at(router.config.me))? {
+    let recalled = cluster.strong.recall(record.id, table, &WriteId { session, ..attempt });
+    Ok(match recalled.map_err(|error| error.at(cluster.config.me))? {
         Recall::Ran(result) => Some(strong_answer(record, *result)),
         Recall::Never | Recall::Forgotten | Recall::Unknown => None,
     })
@@ -105,12 +105,12 @@ fn strong_answer(record: &NamespaceRecord, result: Result<Outcome, Error>) -> Re
 /// Returns the result of a write that was first sent in an earlier strong epoch, or `None` if
 /// it was not executed and never will be.
 fn recall(
-    router: &RouterState,
+    cluster: &Cluster,
     record: &NamespaceRecord,
     attempt: &WriteId,
 ) -> Result<Option<Result<Answer, Error>>, Error> {
     let table = if record.mode == Mode::Strong { record.epoch } else { Epoch(record.epoch.0 - 1) };
-    let recalled = router.strong.recall(record.id, table, attempt).map_err(|error| error.at(router.config.me))?;
+    let recalled = cluster.strong.recall(record.id, table, attempt).map_err(|error| error.at(cluster.config.me))?;
     match recalled {
         Recall::Ran(result) => Ok(Some(strong_answer(record, *result))),
         Recall::Never => Ok(None),

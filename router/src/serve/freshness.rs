@@ -26,11 +26,14 @@ use tokio::{
     time::{Instant, sleep_until, timeout_at},
 };
 
-use super::{
-    dispatch::{self, changing},
-    read_quorum,
+use super::{Serving, read_quorum};
+use crate::{
+    catalog::NamespaceRecord,
+    cluster::{
+        Cluster,
+        engines::{self, changing},
+    },
 };
-use crate::{catalog::NamespaceRecord, state::RouterState};
 
 /// The time that nodes nearby get for a confirmation. It suffices for an election.
 const PATIENCE: Duration = Duration::from_millis(1500);
@@ -104,26 +107,27 @@ impl Trackers {
 }
 
 /// Returns whether a request must pass [`read`]. An eventual replica tells the age of other reads itself.
-pub(crate) fn applies(mode: Mode, request: &DataRequest) -> bool {
+pub(super) fn applies(mode: Mode, request: &DataRequest) -> bool {
     (request.options.freshness != Freshness::Default
         || mode == Mode::Strong && request.consistency == Consistency::Local)
         && !request.op.is_write()
 }
 
 /// Answers a read with the freshness that it asks for.
-pub(crate) async fn read(
-    router: &RouterState,
+pub(super) async fn read(
+    serving: &Serving,
     record: &NamespaceRecord,
     request: Box<DataRequest>,
     deadline: Instant,
 ) -> Result<Answer, Error> {
-    let tracker = router.requests.freshness.all.lock().entry(record.id).or_default().clone();
-    let replica = Replica { router, record, tracker: &tracker };
+    let cluster = &*serving.cluster;
+    let tracker = serving.freshness.all.lock().entry(record.id).or_default().clone();
+    let replica = Replica { cluster, record, tracker: &tracker };
     match request.options.freshness {
         Freshness::Default => replica.read_locally(request, deadline).await,
         Freshness::Within(mut bound) => {
-            router.requests.freshness.demand(record.id, &tracker, bound / 4);
-            planted_bug!(router, BoundIgnored, bound = Duration::MAX);
+            serving.freshness.demand(record.id, &tracker, bound / 4);
+            planted_bug!(cluster, BoundIgnored, bound = Duration::MAX);
             match replica.confirmed_age() <= Age::AtMost(bound) {
                 true => replica.read_locally(request, deadline).await,
                 false => replica.read_current(request, deadline).await,
@@ -134,15 +138,15 @@ pub(crate) async fn read(
             let state = *tracker.state.lock();
             if !state.is_failing || state.demand.is_none() {
                 let patience =
-                    (PATIENCE + router.catalog.margin()).min(deadline.saturating_duration_since(Instant::now()) / 2);
+                    (PATIENCE + cluster.catalog.margin()).min(deadline.saturating_duration_since(Instant::now()) / 2);
                 match replica.read_current(request.clone(), Instant::now() + patience).await {
                     Err(error) if lacks_quorum(&error) => {}
                     answer => return answer,
                 }
             }
-            router.requests.freshness.demand(record.id, &tracker, LONGEST / 4);
+            serving.freshness.demand(record.id, &tracker, LONGEST / 4);
             let mut answer = replica.read_locally(request, deadline).await?;
-            planted_bug!(router, FallbackUnmarked, answer.meta.age = Age::Current);
+            planted_bug!(cluster, FallbackUnmarked, answer.meta.age = Age::Current);
             Ok(answer)
         }
         _ => replica.read_current(request, deadline).await,
@@ -150,8 +154,8 @@ pub(crate) async fn read(
 }
 
 /// Waits until an eventual replica may answer the reads in a batch that also writes. Returns their age, and the token for the batch.
-pub(crate) async fn before_write(
-    router: &RouterState,
+pub(super) async fn before_write(
+    serving: &Serving,
     record: &NamespaceRecord,
     request: &DataRequest,
     token: Option<Token>,
@@ -162,8 +166,8 @@ pub(crate) async fn before_write(
     nothing.tokens.extend(token);
     let answer = match request.options.freshness {
         Freshness::Default if nothing.tokens.is_empty() => return Ok(Meta { age: Age::Unknown, ..Meta::default() }),
-        Freshness::Default => dispatch::call_engine(router, record, nothing, deadline).await?,
-        _ => read(router, record, nothing, deadline).await?,
+        Freshness::Default => engines::call(&serving.cluster, record, nothing, deadline).await?,
+        _ => read(serving, record, nothing, deadline).await?,
     };
     Ok(answer.meta)
 }
@@ -174,7 +178,7 @@ fn lacks_quorum(error: &Error) -> bool {
 
 /// The replica of a namespace's current epoch on this node.
 struct Replica<'a> {
-    router: &'a RouterState,
+    cluster: &'a Cluster,
     record: &'a NamespaceRecord,
     tracker: &'a Tracker,
 }
@@ -187,14 +191,14 @@ impl Replica<'_> {
 
     /// Returns the time since a write that the strong replica has applied. All reads of one millisecond share a read of the store.
     fn age_of_last_write(&self) -> Age {
-        let Replica { router, record, tracker } = self;
-        let mut now_ms = router.clock.confirmed_ms();
-        planted_bug!(router, AgeByUnconfirmedTime, now_ms = Some(router.clock.now_ms()));
+        let Replica { cluster, record, tracker } = self;
+        let mut now_ms = cluster.clock.confirmed_ms();
+        planted_bug!(cluster, AgeByUnconfirmedTime, now_ms = Some(cluster.clock.now_ms()));
         let Some(now_ms) = now_ms else { return Age::Unknown };
         let known =
             tracker.state.lock().last_write.filter(|last| (last.epoch, last.read_ms) == (record.epoch, now_ms));
         let last = known.unwrap_or_else(|| {
-            let state = router.strong.state(record.id, record.epoch).ok().flatten();
+            let state = cluster.strong.state(record.id, record.epoch).ok().flatten();
             let time_ms = state.map(|state| state.last.hlc.millis()).filter(|time_ms| *time_ms > 0);
             *tracker.state.lock().last_write.insert(LastWrite { epoch: record.epoch, read_ms: now_ms, time_ms })
         });
@@ -204,7 +208,7 @@ impl Replica<'_> {
     }
 
     async fn read_locally(&self, mut request: Box<DataRequest>, deadline: Instant) -> Result<Answer, Error> {
-        let Replica { router, record, .. } = self;
+        let Replica { cluster, record, .. } = self;
         let mut age = self.confirmed_age();
         let is_bounded = matches!(request.options.freshness, Freshness::Within(_));
         if record.mode == Mode::Strong && !is_bounded && age > Age::AtMost(LONGEST) {
@@ -212,14 +216,14 @@ impl Replica<'_> {
             age = age.min(self.age_of_last_write());
         }
         request.consistency = Consistency::Local;
-        let mut answer = dispatch::call_engine(router, record, request, deadline).await?;
+        let mut answer = engines::call(cluster, record, request, deadline).await?;
         answer.meta.age = if record.mode == Mode::Strong || is_bounded { age } else { age.min(answer.meta.age) };
         Ok(answer)
     }
 
     /// Reads with a quorum, which confirms the replica.
     async fn read_current(&self, mut request: Box<DataRequest>, deadline: Instant) -> Result<Answer, Error> {
-        let Replica { router, record, tracker } = self;
+        let Replica { cluster, record, tracker } = self;
         let began = Instant::now();
         let read = async {
             if record.mode == Mode::Eventual {
@@ -228,7 +232,7 @@ impl Replica<'_> {
                 request.tokens = vec![Token { epoch: record.epoch, seen: needed.iter().collect() }];
             }
             request.consistency = Consistency::Linearizable;
-            dispatch::call_engine(router, record, request, deadline).await
+            engines::call(cluster, record, request, deadline).await
         };
         let mut answer = read.await;
         let mut state = tracker.state.lock();
@@ -243,7 +247,7 @@ impl Replica<'_> {
     /// Returns the result of a round that has begun after this call.
     async fn quorum_frontier(&self, name: &NamespaceName, deadline: Instant) -> Result<Frontier, Error> {
         let _stage = stages::enter(Stage::Replicas);
-        let Replica { router, record, tracker } = self;
+        let Replica { cluster, record, tracker } = self;
         let arrived = Instant::now();
         let earlier = tracker.rounds.load(SeqCst);
         let mut last = timeout_at(deadline, tracker.round.lock()).await.map_err(|_| Error::TimedOut {
@@ -256,8 +260,8 @@ impl Replica<'_> {
             None => {}
         }
         let number = tracker.rounds.fetch_add(1, SeqCst) + 1;
-        let limit = Instant::now() + PATIENCE + router.catalog.margin();
-        let result = read_quorum::frontier(router, name, record, limit.min(deadline)).await;
+        let limit = Instant::now() + PATIENCE + cluster.catalog.margin();
+        let result = read_quorum::frontier(cluster, name, record, limit.min(deadline)).await;
         // The short deadline of one reader must not fail the others.
         if result.is_ok() || limit <= deadline {
             *last = Some(Round { number, epoch: record.epoch, result: result.clone() });
@@ -267,34 +271,34 @@ impl Replica<'_> {
 }
 
 /// Confirms the replicas whose readers need that. Runs until the router ends.
-pub(crate) async fn run(router: &RouterState) -> Error {
+pub(crate) async fn run(serving: &Serving) -> Error {
     let mut running = FuturesUnordered::new();
     loop {
-        for (id, tracker) in std::mem::take(&mut *router.requests.freshness.demanded.lock()) {
-            running.push(confirm_ahead(router, id, tracker));
+        for (id, tracker) in std::mem::take(&mut *serving.freshness.demanded.lock()) {
+            running.push(confirm_ahead(&serving.cluster, id, tracker));
         }
         tokio::select! {
             biased;
-            () = router.requests.freshness.wake.notified() => {}
+            () = serving.freshness.wake.notified() => {}
             Some(()) = running.next() => {}
         }
     }
 }
 
-async fn confirm_ahead(router: &RouterState, id: NamespaceId, tracker: Arc<Tracker>) {
+async fn confirm_ahead(cluster: &Cluster, id: NamespaceId, tracker: Arc<Tracker>) {
     let period = || {
         let demand = &mut tracker.state.lock().demand;
         demand.take_if(|(_, at)| at.elapsed() > DEMAND_LASTS);
         demand.map(|(period, _)| period)
     };
     while let Some(period) = period() {
-        let view = router.view();
+        let view = cluster.view();
         let began = Instant::now();
-        if let Some((name, record)) = view.by_id(id).filter(|(_, record)| dispatch::serves(router, record)) {
+        if let Some((name, record)) = view.by_id(id).filter(|(_, record)| engines::serves(cluster, record)) {
             let nothing = DataRequest::new(name.clone(), Op::Batch { actions: Vec::new() });
-            let deadline = began + 2 * (PATIENCE + router.catalog.margin());
+            let deadline = began + 2 * (PATIENCE + cluster.catalog.margin());
             // The tracker keeps the result.
-            let _ = Replica { router, record, tracker: &tracker }.read_current(nothing.into(), deadline).await;
+            let _ = Replica { cluster, record, tracker: &tracker }.read_current(nothing.into(), deadline).await;
         }
         sleep_until(began + period).await;
     }

@@ -13,23 +13,26 @@ use duet_engine_eventual::Frontier;
 use duet_proto::{Consistency, DataRequest, EpochId, Error, Meta, Mode, Op, Token, WatchStart, planted_bug};
 use tokio::time::Instant;
 
-use super::{
-    dispatch::{await_seen, changing},
-    sessions,
+use super::sessions;
+use crate::{
+    catalog::NamespaceRecord,
+    cluster::{
+        Cluster,
+        engines::{self, changing},
+    },
 };
-use crate::{catalog::NamespaceRecord, state::RouterState};
 
 /// Another member may have received the last writes of a former member, and needs a moment to pass them on.
 const LAST_WRITES_WAIT: Duration = Duration::from_millis(250);
 
 /// Refuses a read whose session has seen lost writes. Returns the writes of former members that [`await_last_writes`] must
 /// still decide.
-pub(crate) fn check(
-    router: &RouterState,
+pub(super) fn check(
+    cluster: &Cluster,
     record: &NamespaceRecord,
     request: &DataRequest,
 ) -> Result<Option<Token>, Error> {
-    planted_bug!(router, SilentRewind, return Ok(None));
+    planted_bug!(cluster, SilentRewind, return Ok(None));
     if !request.options.can_rewind || !shows_data(request) {
         return Ok(None);
     }
@@ -41,13 +44,13 @@ pub(crate) fn check(
     let seen = current.iter().flat_map(|token| &token.seen).filter(|(origin, _)| record.has_departed(*origin));
     let departed = Token { epoch: record.epoch, seen: seen.copied().collect() };
     let is_lacking = !departed.seen.is_empty()
-        && local_frontier(router, record).is_none_or(|frontier| kept_part(&departed, &frontier).is_some());
+        && local_frontier(cluster, record).is_none_or(|frontier| kept_part(&departed, &frontier).is_some());
     Ok(is_lacking.then_some(departed))
 }
 
 /// Waits briefly for writes of former members, and then takes them for lost.
-pub(crate) async fn await_last_writes(
-    router: &RouterState,
+pub(super) async fn await_last_writes(
+    cluster: &Cluster,
     record: &NamespaceRecord,
     request: &DataRequest,
     departed: Token,
@@ -55,10 +58,12 @@ pub(crate) async fn await_last_writes(
 ) -> Result<(), Error> {
     let now = Instant::now();
     let until = now + LAST_WRITES_WAIT.min((deadline - now) / 2);
-    match await_seen(router, record, &request.namespace, Some(departed.clone()), Consistency::Local, until).await {
+    match engines::await_seen(cluster, record, &request.namespace, Some(departed.clone()), Consistency::Local, until)
+        .await
+    {
         Err(Error::TokenNotCovered { .. }) => {
             // A switch or a move may have ended the replica during the wait.
-            let frontier = local_frontier(router, record)
+            let frontier = local_frontier(cluster, record)
                 .ok_or_else(|| changing(&request.namespace, "this node has ended its replica"))?;
             kept_part(&departed, &frontier).map_or(Ok(()), |kept| Err(Error::SessionRewound { kept: kept.into() }))
         }
@@ -67,10 +72,10 @@ pub(crate) async fn await_last_writes(
 }
 
 /// Marks an answer after which the client would otherwise drop a token with lost writes, before any read has told of them.
-pub(crate) fn mark(router: &RouterState, request: &DataRequest, meta: &mut Meta) {
+pub(super) fn mark(cluster: &Cluster, request: &DataRequest, meta: &mut Meta) {
     if request.options.can_rewind
         && request.tokens.first().is_some_and(|token| token.epoch < meta.epoch)
-        && let Some(entry) = router.view().namespace(&request.namespace)
+        && let Some(entry) = cluster.view().namespace(&request.namespace)
     {
         meta.keeps_tokens = lost_in_ended_epoch(&entry.record, &request.tokens).is_some();
     }
@@ -104,6 +109,6 @@ fn kept_part(token: &Token, frontier: &Frontier) -> Option<Token> {
     (!seen.is_empty()).then_some(Token { epoch: token.epoch, seen })
 }
 
-fn local_frontier(router: &RouterState, record: &NamespaceRecord) -> Option<Frontier> {
-    router.eventual.frontier(EpochId { namespace: record.id, epoch: record.epoch })
+fn local_frontier(cluster: &Cluster, record: &NamespaceRecord) -> Option<Frontier> {
+    cluster.eventual.frontier(EpochId { namespace: record.id, epoch: record.epoch })
 }

@@ -9,15 +9,15 @@ use duet_proto::{
 use duet_store::StoreError;
 use tokio::time::Instant;
 
-use super::{dispatch, storage, store_wait::StoreWait};
-use crate::{catalog::NamespaceRecord, state::RouterState};
+use super::{Serving, storage, store_wait::StoreWait};
+use crate::{catalog::NamespaceRecord, cluster::engines};
 
 /// A time may be this far ahead of the node's clock, which differs a little from that of the client.
 const AHEAD_MS: u64 = 1000;
 
 /// Returns a page of the entries as of a revision.
-pub(crate) async fn entries(
-    router: &RouterState,
+pub(super) async fn entries(
+    serving: &Serving,
     record: &NamespaceRecord,
     range: &KeyRange,
     limit: ScanLimit,
@@ -30,7 +30,7 @@ pub(crate) async fn entries(
     let range = range.clone();
     let is_long = count && range.only_key().is_none();
     let read = move |strong: &Strong| strong.page_at(id, epoch, &range, revision, limit, count);
-    as_of(router, record, revision, deadline, is_long, read, |PastPage { records, more, total }| {
+    as_of(serving, record, revision, deadline, is_long, read, |PastPage { records, more, total }| {
         let mut read = ActionResult::read(records, more, limit.keys_only);
         if let ActionResult::Read { total: counted, .. } = &mut read {
             *counted = total;
@@ -41,7 +41,7 @@ pub(crate) async fn entries(
 }
 
 /// Returns the revision as of which a list of keys or of elements is to be read.
-pub(crate) fn revision_of(op: &Op) -> Option<u64> {
+pub(super) fn revision_of(op: &Op) -> Option<u64> {
     match op {
         Op::Items(scan) => scan.revision,
         Op::List(scan) => scan.revision,
@@ -50,8 +50,8 @@ pub(crate) fn revision_of(op: &Op) -> Option<u64> {
 }
 
 /// Returns a page of such a list.
-pub(crate) async fn page(
-    router: &RouterState,
+pub(super) async fn page(
+    serving: &Serving,
     record: &NamespaceRecord,
     op: &Op,
     revision: u64,
@@ -61,18 +61,19 @@ pub(crate) async fn page(
     let is_long = matches!(op, Op::List(_));
     let op = op.clone();
     let read = move |strong: &Strong| strong.list_at(id, &op, revision);
-    as_of(router, record, revision, deadline, is_long, read, |page| page).await
+    as_of(serving, record, revision, deadline, is_long, read, |page| page).await
 }
 
 /// Returns the revision that was the latest one at a time.
-pub(crate) async fn revision_at(
-    router: &RouterState,
+pub(super) async fn revision_at(
+    serving: &Serving,
     record: &NamespaceRecord,
     request: &DataRequest,
     time_ms: u64,
     deadline: Instant,
 ) -> Result<Answer, Error> {
-    let now_ms = router.clock.now_ms();
+    let cluster = &*serving.cluster;
+    let now_ms = cluster.clock.now_ms();
     if time_ms > now_ms.saturating_add(AHEAD_MS) {
         let why = format!("{} UTC is in the future; the cluster's time is {} UTC", moment(time_ms), moment(now_ms));
         return Err(Error::InvalidRequest { why });
@@ -81,13 +82,13 @@ pub(crate) async fn revision_at(
     // A replica that is behind would miss the last changes before that time.
     let nothing = DataRequest::new(request.namespace.clone(), Op::Batch { actions: Vec::new() });
     let nothing = Box::new(DataRequest { consistency: request.consistency, ..nothing });
-    let Outcome::Batch(present) = dispatch::call_engine(router, record, nothing, deadline).await?.outcome else {
+    let Outcome::Batch(present) = engines::call(cluster, record, nothing, deadline).await?.outcome else {
         return Err(no_history(record.mode));
     };
 
     let id = EpochId { namespace: record.id, epoch: record.epoch };
     let latest = present.revision;
-    let kept_since_ms = router.view().settings_changed_ms(record.id).unwrap_or(u64::MAX);
+    let kept_since_ms = cluster.view().settings_changed_ms(record.id).unwrap_or(u64::MAX);
     let read = move |strong: &Strong| strong.revision_at(id, latest, time_ms, kept_since_ms);
     let outcome = |found| match found {
         Ok(revision) => Ok(Outcome::Batch(BatchResult { revision, ..present })),
@@ -96,12 +97,12 @@ pub(crate) async fn revision_at(
             Err(Error::Compacted { why, first: Some(first) })
         }
     };
-    as_of(router, record, latest, deadline, true, read, outcome).await
+    as_of(serving, record, latest, deadline, true, read, outcome).await
 }
 
 /// Reads the past, as soon as this member has the revision.
 async fn as_of<T: Send + 'static>(
-    router: &RouterState,
+    serving: &Serving,
     record: &NamespaceRecord,
     revision: u64,
     deadline: Instant,
@@ -109,28 +110,29 @@ async fn as_of<T: Send + 'static>(
     read: impl Fn(&Strong) -> Result<Past<T>, StoreError> + Clone + Send + 'static,
     outcome: impl FnOnce(T) -> Result<Outcome, Error>,
 ) -> Result<Answer, Error> {
+    let cluster = &*serving.cluster;
     if record.mode == Mode::Eventual {
         return Err(no_history(record.mode));
     }
     let id = record.id;
     let epoch = record.epoch;
-    let mut wait = StoreWait::new(router, record);
+    let mut wait = StoreWait::new(cluster, record);
     loop {
         let past = match is_long {
-            true => storage::long_read(router, id, read.clone()).await?,
-            false => read(&router.strong).map_err(|error| error.at(router.config.me))?,
+            true => storage::long_read(serving, id, read.clone()).await?,
+            false => read(&cluster.strong).map_err(|error| error.at(cluster.config.me))?,
         };
         match past {
             Past::Found(found) => {
-                let leader = router.strong.leader(id, epoch).and_then(|(leader, _)| leader);
+                let leader = cluster.strong.leader(id, epoch).and_then(|(leader, _)| leader);
                 return Ok(Answer { outcome: outcome(found)?, meta: Meta { epoch, leader, ..Meta::default() } });
             }
-            Past::None if router.view().settings_of(id).history().is_none() => return Err(no_history(record.mode)),
+            Past::None if cluster.view().settings_of(id).history().is_none() => return Err(no_history(record.mode)),
             // Right after a switch to strong, the leader begins the history.
             Past::Later | Past::None if Instant::now() < deadline => wait.next().await,
             Past::Later | Past::None => {
                 let why = format!("it does not have revision {revision} yet");
-                return Err(Error::Unavailable { node: router.config.me, why });
+                return Err(Error::Unavailable { node: cluster.config.me, why });
             }
             Past::Compacted(first) => {
                 let why = format!("the first revision is {first}");

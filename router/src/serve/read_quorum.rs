@@ -15,29 +15,29 @@ use futures::{
 };
 use tokio::time::Instant;
 
-use super::dispatch::changing;
 use crate::{
     catalog::{NamespaceRecord, NamespaceState},
     cluster::{
+        Cluster,
         calls::{self, Question, Reply},
+        engines::changing,
         monitor,
     },
-    state::RouterState,
 };
 
 /// The time that a member nearby gets to tell its frontier.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Returns a frontier with all writes that were acknowledged before the call.
-pub(crate) async fn frontier(
-    router: &RouterState,
+pub(super) async fn frontier(
+    cluster: &Cluster,
     name: &NamespaceName,
     record: &NamespaceRecord,
     deadline: Instant,
 ) -> Result<Frontier, Error> {
     let (joined, catalog) =
-        tokio::join!(biased; ask_members(router, name, record, deadline), confirm(router, record, deadline));
-    if router
+        tokio::join!(biased; ask_members(cluster, name, record, deadline), confirm(cluster, record, deadline));
+    if cluster
         .view()
         .by_id(record.id)
         .is_none_or(|(_, now)| (now.epoch, now.version) != (record.epoch, record.version))
@@ -48,24 +48,24 @@ pub(crate) async fn frontier(
 }
 
 /// Returns a token with all writes before a time. One that was not acknowledged can be on a single member, so no quorum suffices.
-pub(crate) async fn all_writes_before(
-    router: &RouterState,
+pub(super) async fn all_writes_before(
+    cluster: &Cluster,
     record: &NamespaceRecord,
     time: Hlc,
     deadline: Instant,
 ) -> Result<Token, Error> {
     let id = EpochId { namespace: record.id, epoch: record.epoch };
-    let mut is_complete = router.eventual.is_complete_before(id, time);
-    planted_bug!(router, UnansweredWritesMissed, is_complete = true);
+    let mut is_complete = cluster.eventual.is_complete_before(id, time);
+    planted_bug!(cluster, UnansweredWritesMissed, is_complete = true);
 
     // The tombstones of removals apply to late writes.
     let asked = record
         .involved()
         .into_iter()
-        .filter(|node| *node == router.config.me || !is_complete && !record.is_owed(*node));
-    let deadline = deadline.min(Instant::now() + PATIENCE + router.catalog.margin());
+        .filter(|node| *node == cluster.config.me || !is_complete && !record.is_owed(*node));
+    let deadline = deadline.min(Instant::now() + PATIENCE + cluster.catalog.margin());
     let ask = async |node| {
-        (node, calls::ask(router, node, Question::FrontierAfter(id.namespace, id.epoch, time), deadline).await)
+        (node, calls::ask(cluster, node, Question::FrontierAfter(id.namespace, id.epoch, time), deadline).await)
     };
 
     let mut joined = Frontier::default();
@@ -80,13 +80,13 @@ pub(crate) async fn all_writes_before(
 }
 
 /// Shows that the view has all changes of a namespace after which a write may have been acknowledged.
-async fn confirm(router: &RouterState, record: &NamespaceRecord, deadline: Instant) -> Result<(), Error> {
-    let refresh = router.catalog.refresh(deadline);
-    if router.strong.leader(NamespaceId::SYSTEM, Epoch::FIRST).is_some_and(|(leader, _)| leader.is_some()) {
+async fn confirm(cluster: &Cluster, record: &NamespaceRecord, deadline: Instant) -> Result<(), Error> {
+    let refresh = cluster.catalog.refresh(deadline);
+    if cluster.strong.leader(NamespaceId::SYSTEM, Epoch::FIRST).is_some_and(|(leader, _)| leader.is_some()) {
         return refresh.await;
     }
     let agrees = async |node| {
-        calls::ask(router, node, Question::Version(record.id), deadline).await
+        calls::ask(cluster, node, Question::Version(record.id), deadline).await
             == Some(Reply::Version(record.epoch, record.version))
     };
     let all_agree = async {
@@ -96,7 +96,7 @@ async fn confirm(router: &RouterState, record: &NamespaceRecord, deadline: Insta
     match select(pin!(all_agree), pin!(refresh)).await {
         Either::Left((true, _)) | Either::Right((Ok(()), _)) => Ok(()),
         Either::Left((false, refresh)) => refresh.await,
-        Either::Right((Err(error), _)) if record.involved().iter().any(|node| monitor::is_gone(router, *node)) => {
+        Either::Right((Err(error), _)) if record.involved().iter().any(|node| monitor::is_gone(cluster, *node)) => {
             Err(error)
         }
         Either::Right((Err(error), all_agree)) => all_agree.await.then_some(()).ok_or(error),
@@ -104,13 +104,13 @@ async fn confirm(router: &RouterState, record: &NamespaceRecord, deadline: Insta
 }
 
 async fn ask_members(
-    router: &RouterState,
+    cluster: &Cluster,
     name: &NamespaceName,
     record: &NamespaceRecord,
     deadline: Instant,
 ) -> Result<Frontier, Error> {
     let ask = |node| async move {
-        (node, calls::ask(router, node, Question::Frontier(record.id, record.epoch), deadline).await)
+        (node, calls::ask(cluster, node, Question::Frontier(record.id, record.epoch), deadline).await)
     };
     // The frontier of a member does not have its late writes yet.
     let asked = record.involved().into_iter().filter(|node| !record.is_owed(*node));
@@ -119,7 +119,7 @@ async fn ask_members(
     let mut answered = BTreeSet::new();
     let mut slack = 0;
     let mut is_opening = false;
-    planted_bug!(router, ReadQuorumTooSmall, slack = 1);
+    planted_bug!(cluster, ReadQuorumTooSmall, slack = 1);
     while let Some((node, reply)) = replies.next().await {
         let Some(Reply::Frontier(frontier)) = reply else {
             is_opening = Instant::now() < deadline;

@@ -20,8 +20,11 @@ use tokio::{
     time::Instant,
 };
 
-use super::{dispatch, storage};
-use crate::{catalog::NamespaceRecord, state::RouterState};
+use super::{Serving, storage};
+use crate::{
+    catalog::NamespaceRecord,
+    cluster::{Cluster, engines},
+};
 
 /// The size of an element's row beside its key, its name and its value, in bytes.
 const ROW_BYTES: i64 = 32;
@@ -55,17 +58,17 @@ impl Growth {
 
 /// The growth of the writes under way, for each namespace.
 #[derive(Debug, Default)]
-pub(crate) struct QuotaReservations(Mutex<BTreeMap<NamespaceId, Growth>>);
+pub(super) struct QuotaReservations(Mutex<BTreeMap<NamespaceId, Growth>>);
 
 /// The space of a write under way.
-pub(crate) struct Reserved<'a> {
+pub(super) struct Reserved<'a> {
     reservations: &'a QuotaReservations,
     id: NamespaceId,
     growth: Growth,
 }
 
 /// The turn of a write under way: beside others, or alone.
-pub(crate) type WriteTurn = (Option<OwnedRwLockReadGuard<()>>, Option<OwnedRwLockWriteGuard<()>>);
+pub(super) type WriteTurn = (Option<OwnedRwLockReadGuard<()>>, Option<OwnedRwLockWriteGuard<()>>);
 
 impl QuotaReservations {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NamespaceId, Growth>> {
@@ -110,26 +113,22 @@ impl Drop for Reserved<'_> {
     }
 }
 
-/// Returns how much data this node has of a namespace.
-pub(crate) fn amount(router: &RouterState, id: NamespaceId) -> Amount {
-    router.strong.feed(id).amount()
-}
-
 /// Reserves the space of a write until its answer.
-pub(crate) async fn reserve<'a>(
-    router: &'a RouterState,
+pub(super) async fn reserve<'a>(
+    serving: &'a Serving,
     record: &NamespaceRecord,
     quota: Quota,
     request: &DataRequest,
     deadline: Instant,
 ) -> Result<(Reserved<'a>, WriteTurn), Error> {
-    let meter = router.requests.meters.of(record.id);
+    let cluster = &*serving.cluster;
+    let meter = serving.meters.of(record.id);
     let writes = meter.writes.clone();
     let mut turn = (Some(writes.clone().read_owned().await), None);
     let stored = || {
-        let amount = amount(router, record.id);
+        let amount = engines::amount(cluster, record.id);
         // While the replica measures its size, the last known one must do.
-        Amount { bytes: amount.bytes.or_else(|| router.strong.stored_size(record.id)), ..amount }
+        Amount { bytes: amount.bytes.or_else(|| cluster.strong.stored_size(record.id)), ..amount }
     };
     let mut replaced = Vec::new();
     let most = growth(&request.op, &mut |read| {
@@ -139,12 +138,12 @@ pub(crate) async fn reserve<'a>(
     if matches!(request.op, Op::Replay(_)) || replaced.iter().any(|read| matches!(read, Replaced::Receipt(..))) {
         meter.has_new_receipts.store(true, Relaxed);
     }
-    if let Ok(reserved) = router.requests.reservations.reserve(record.id, quota, most, stored) {
+    if let Ok(reserved) = serving.reservations.reserve(record.id, quota, most, stored) {
         planted_bug!(
-            router,
+            cluster,
             SpaceNotReserved,
             return Ok((
-                Reserved { reservations: &router.requests.reservations, id: record.id, growth: Growth::default() },
+                Reserved { reservations: &serving.reservations, id: record.id, growth: Growth::default() },
                 turn
             ))
         );
@@ -159,15 +158,15 @@ pub(crate) async fn reserve<'a>(
     for (at, read) in replaced.iter().enumerate() {
         sizes.push(match replaced[..at].iter().position(|earlier| earlier == read) {
             Some(earlier) => sizes[earlier],
-            None => size(router, record, &request.namespace, read.clone(), deadline).await?,
+            None => size(cluster, record, &request.namespace, read.clone(), deadline).await?,
         });
     }
     let mut sizes = sizes.into_iter();
     let exact = growth(&request.op, &mut |_| sizes.next().flatten());
-    let reserve = |hidden| router.requests.reservations.reserve(record.id, quota, exact, || stored().without(hidden));
-    let mut reserved = reserve(storage::hidden(router, record, false).await?);
+    let reserve = |hidden| serving.reservations.reserve(record.id, quota, exact, || stored().without(hidden));
+    let mut reserved = reserve(storage::hidden(serving, record, false).await?);
     if matches!(reserved, Err(QuotaLimit::Keys(_))) && meter.has_new_receipts.swap(false, Relaxed) {
-        reserved = reserve(storage::hidden(router, record, true).await?);
+        reserved = reserve(storage::hidden(serving, record, true).await?);
     }
     reserved
         .map(|reserved| (reserved, turn))
@@ -175,8 +174,8 @@ pub(crate) async fn reserve<'a>(
 }
 
 /// Returns whether a write only repeats additions that have counted. Its refusal would tell the caller that they have not.
-pub(crate) async fn is_retry(
-    router: &RouterState,
+pub(super) async fn is_retry(
+    cluster: &Cluster,
     record: &NamespaceRecord,
     request: &DataRequest,
     deadline: Instant,
@@ -185,7 +184,7 @@ pub(crate) async fn is_retry(
     for action in request.op.typed_actions().filter(|_| request.op.is_idempotent()) {
         if let TypedAction::AddOnce { element, id, .. } = action {
             let receipt = Replaced::Receipt(element.clone(), id.clone());
-            repeats = size(router, record, &request.namespace, receipt, deadline).await?.is_some();
+            repeats = size(cluster, record, &request.namespace, receipt, deadline).await?.is_some();
             if !repeats {
                 break;
             }
@@ -196,7 +195,7 @@ pub(crate) async fn is_retry(
 
 /// Returns the size of a replaced value, if it exists.
 async fn size(
-    router: &RouterState,
+    cluster: &Cluster,
     record: &NamespaceRecord,
     name: &NamespaceName,
     replaced: Replaced,
@@ -206,9 +205,9 @@ async fn size(
         Replaced::Key(key) => Action::get(key),
         Replaced::Element(element) => Action::Typed(TypedAction::Get(element)),
         Replaced::Receipt(element, id) => Action::Typed(TypedAction::Receipt(element, id)),
-        Replaced::Lifetime(key) => return Ok(has_lifetime(router, record, name, key, deadline).await?.then_some(0)),
+        Replaced::Lifetime(key) => return Ok(has_lifetime(cluster, record, name, key, deadline).await?.then_some(0)),
     };
-    Ok(match read_latest(router, record, name, action, deadline).await? {
+    Ok(match read_latest(cluster, record, name, action, deadline).await? {
         Some(ActionResult::Read { entries, .. }) => entries.first().map(|entry| entry.value.len()),
         _ => None,
     })
@@ -216,7 +215,7 @@ async fn size(
 
 /// Returns whether a typed value has a lifetime. Each of its elements tells that.
 async fn has_lifetime(
-    router: &RouterState,
+    cluster: &Cluster,
     record: &NamespaceRecord,
     name: &NamespaceName,
     key: Bytes,
@@ -224,7 +223,7 @@ async fn has_lifetime(
 ) -> Result<bool, Error> {
     for kind in Kind::ALL {
         let first = TypedAction::List { from: Element { key: key.clone(), kind, name: Bytes::new() }, limit: 1 };
-        match read_latest(router, record, name, Action::Typed(first), deadline).await {
+        match read_latest(cluster, record, name, Action::Typed(first), deadline).await {
             Ok(Some(ActionResult::Read { entries, attributes, .. })) if !entries.is_empty() => {
                 return Ok(attributes.iter().any(|(_, known)| known.expiry.is_some()));
             }
@@ -237,7 +236,7 @@ async fn has_lifetime(
 
 /// Runs one read. It also lets this replica catch up with earlier deletes.
 async fn read_latest(
-    router: &RouterState,
+    cluster: &Cluster,
     record: &NamespaceRecord,
     name: &NamespaceName,
     read: Action,
@@ -247,7 +246,7 @@ async fn read_latest(
         consistency: Consistency::Linearizable,
         ..DataRequest::new(name.clone(), Op::Batch { actions: vec![read] })
     };
-    Ok(match dispatch::call_engine(router, record, request.into(), deadline).await?.outcome {
+    Ok(match engines::call(cluster, record, request.into(), deadline).await?.outcome {
         Outcome::Batch(mut result) => result.results.pop(),
         _ => None,
     })

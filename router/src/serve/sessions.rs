@@ -17,7 +17,7 @@ use duet_proto::{
 };
 
 /// Returns whether an operation has written or found typed values in an eventual namespace.
-pub(crate) fn uses_types(op: &Op, answer: &Answer) -> bool {
+pub(super) fn uses_types(op: &Op, answer: &Answer) -> bool {
     let has_found = match &answer.outcome {
         Outcome::Items(page) => !page.items.is_empty(),
         Outcome::Listed(page) => page.lines.iter().any(|line| matches!(line, Listed::Typed(_))),
@@ -27,7 +27,7 @@ pub(crate) fn uses_types(op: &Op, answer: &Answer) -> bool {
 }
 
 /// Returns whether a write has reads that need its freshness and its session. The result of its own change of an element is none.
-pub(crate) fn reads_beside_writes(request: &DataRequest) -> bool {
+pub(super) fn reads_beside_writes(request: &DataRequest) -> bool {
     let op = &request.op;
     let is_own_result = |action: &Action| {
         let Action::Typed(TypedAction::Get(read)) = action else { return false };
@@ -40,7 +40,7 @@ pub(crate) fn reads_beside_writes(request: &DataRequest) -> bool {
 }
 
 /// Adds the reads of a batch that has also written to its answer: their age, and their versions for the session.
-pub(crate) fn add_reads(answer: &mut Answer, age: Age) {
+pub(super) fn add_reads(answer: &mut Answer, age: Age) {
     answer.meta.age = age;
     let (Outcome::Batch(batch), Some(token)) = (&answer.outcome, &mut answer.meta.token) else { return };
     for result in &batch.results {
@@ -52,7 +52,7 @@ pub(crate) fn add_reads(answer: &mut Answer, age: Age) {
 }
 
 /// Returns whether a request would spare writes of its session that its member has not seen.
-pub(crate) fn removes_unseen(request: &DataRequest) -> bool {
+pub(super) fn removes_unseen(request: &DataRequest) -> bool {
     let replaces = |action: &Action| match action {
         Action::Typed(TypedAction::Put(element, _)) => element.kind != Kind::Set,
         action => matches!(action, Action::Delete { .. }),

@@ -23,10 +23,10 @@ use tokio::{
     time::Instant,
 };
 
-use super::{dispatch, reservations};
+use super::{Serving, reservations};
 use crate::{
     catalog::{NamespaceRecord, View},
-    state::RouterState,
+    cluster::engines,
 };
 
 /// Long reads of one namespace that run at the same time.
@@ -56,7 +56,7 @@ pub(crate) struct Meter {
     reclaimed: Mutex<Option<Instant>>,
     hidden: Cached<Hidden>,
     /// Whether writes with a receipt or a mark have passed since `hidden` was measured for a refusal.
-    pub(crate) has_new_receipts: AtomicBool,
+    pub(super) has_new_receipts: AtomicBool,
 }
 
 /// The result of a measurement, and the end of its validity.
@@ -113,41 +113,28 @@ impl<T: Copy> Cached<T> {
 
 /// Runs a read whose work grows with the namespace. It delays only other such reads of the same namespace.
 pub(crate) async fn long_read<T: Send + 'static>(
-    router: &RouterState,
+    serving: &Serving,
     id: NamespaceId,
     read: impl FnOnce(&Strong) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, Error> {
-    let turn = router.requests.meters.of(id).long_reads.clone().acquire_owned().await;
+    let turn = serving.meters.of(id).long_reads.clone().acquire_owned().await;
     // The turn lasts as long as the read, also if its client leaves.
-    off_thread(router, move |strong| read(strong).inspect(|_| drop(turn))).await
-}
-
-/// Runs long work beside the threads that serve requests, except in a simulation.
-pub(crate) async fn off_thread<T: Send + 'static>(
-    router: &RouterState,
-    read: impl FnOnce(&Strong) -> Result<T, StoreError> + Send + 'static,
-) -> Result<T, Error> {
-    let strong = router.strong.clone();
-    let node = router.config.me;
-    if !strong.store().reads_block() {
-        return read(&strong).map_err(|error| error.at(node));
-    }
-    let done = tokio::task::spawn_blocking(move || read(&strong)).await;
-    done.map_err(|error| Error::Internal { node, why: error.to_string() })?.map_err(|error| error.at(node))
+    engines::off_thread(&serving.cluster, move |strong| read(strong).inspect(|_| drop(turn))).await
 }
 
 /// Refuses a write if the namespace has reached its quota of disk space.
-pub(crate) async fn check_disk_quota(
-    router: &RouterState,
+pub(super) async fn check_disk_quota(
+    serving: &Serving,
     record: &NamespaceRecord,
     limit: u64,
     request: &DataRequest,
     deadline: Instant,
 ) -> Result<(), Error> {
+    let cluster = &*serving.cluster;
     let op = &request.op;
-    let live = reservations::amount(router, record.id);
-    let mut used = disk_space(router, record.id, limit).await?;
-    planted_bug!(router, HistoryNotCounted, used = live.bytes.unwrap_or_default());
+    let live = engines::amount(cluster, record.id);
+    let mut used = disk_space(serving, record.id, limit).await?;
+    planted_bug!(cluster, HistoryNotCounted, used = live.bytes.unwrap_or_default());
     let most = match record.mode {
         _ if !only_deletes(op) => limit,
         // While a member is away, even the delete of a missing key leaves a tombstone.
@@ -156,28 +143,29 @@ pub(crate) async fn check_disk_quota(
         }
         _ => u64::MAX,
     };
-    if used >= most && !reservations::is_retry(router, record, request, deadline).await? {
+    if used >= most && !reservations::is_retry(cluster, record, request, deadline).await? {
         return Err(Error::QuotaExceeded { namespace: request.namespace.clone(), quota: QuotaLimit::Disk(limit) });
     }
-    router.requests.meters.of(record.id).admitted.fetch_add(op.written_bytes() as u64 + ROW_BYTES, Relaxed);
+    serving.meters.of(record.id).admitted.fetch_add(op.written_bytes() as u64 + ROW_BYTES, Relaxed);
     Ok(())
 }
 
 /// Returns the disk space of a namespace. It is measured early if the writes since the last time may have reached the
 /// limit.
-async fn disk_space(router: &RouterState, id: NamespaceId, limit: u64) -> Result<u64, Error> {
-    let meter = router.requests.meters.of(id);
+async fn disk_space(serving: &Serving, id: NamespaceId, limit: u64) -> Result<u64, Error> {
+    let meter = serving.meters.of(id);
     let suffices = |used: u64| used >= limit || meter.admitted.load(Relaxed) < (limit - used).max(limit / 16);
     let measure = async {
         let admitted = meter.admitted.load(Relaxed);
-        let space = off_thread(router, move |strong| disk_space::measure(&**strong.store(), id)).await?;
+        let space =
+            engines::off_thread(&serving.cluster, move |strong| disk_space::measure(&**strong.store(), id)).await?;
         meter.admitted.fetch_sub(admitted, Relaxed);
         // Replaced rows must not keep a namespace at its quota.
         let mut reclaimed = meter.reclaimed.lock();
         let pause = RECLAIM_PAUSE + Duration::from_secs(space.bytes / RECLAIM_RATE);
         if space.is_estimate && space.bytes >= limit && reclaimed.is_none_or(|at| at.elapsed() >= pause) {
             *reclaimed = Some(Instant::now());
-            router.strong.store().reclaim_ranges(&disk_space::ranges(id));
+            serving.cluster.strong.store().reclaim_ranges(&disk_space::ranges(id));
         }
         Ok(space.bytes)
     };
@@ -185,38 +173,34 @@ async fn disk_space(router: &RouterState, id: NamespaceId, limit: u64) -> Result
 }
 
 /// Returns the last measurements of the namespaces with a quota of space, and renews them in the background.
-pub(crate) fn last_known(router: &Arc<RouterState>) -> Vec<Storage> {
-    let view = router.view();
+pub(crate) fn last_known(serving: &Arc<Serving>) -> Vec<Storage> {
+    let cluster = &*serving.cluster;
+    let view = cluster.view();
     let last = view.namespaces.iter().filter_map(|(name, entry)| {
         let id = entry.record.id;
-        let state = router.clone();
-        let limit = view.settings_of(id).max_disk.filter(|_| dispatch::serves(router, &entry.record))?;
+        let state = serving.clone();
+        let limit = view.settings_of(id).max_disk.filter(|_| engines::serves(cluster, &entry.record))?;
         tokio::spawn(async move { disk_space(&state, id, limit).await });
-        let disk = router.requests.meters.of(id).space.last.lock().map(|(used, _)| used);
+        let disk = serving.meters.of(id).space.last.lock().map(|(used, _)| used);
         Some(Storage { namespace: name.clone(), quota: Some(limit), disk, hidden: Hidden::default() })
     });
     last.collect()
 }
 
 /// Returns the rows that the quotas of keys and bytes leave out. A strong namespace sweeps them at once.
-pub(crate) async fn hidden(
-    router: &RouterState,
-    record: &NamespaceRecord,
-    is_outdated: bool,
-) -> Result<Hidden, Error> {
+pub(super) async fn hidden(serving: &Serving, record: &NamespaceRecord, is_outdated: bool) -> Result<Hidden, Error> {
     let id = record.id;
-    router
-        .requests
+    serving
         .meters
         .of(id)
         .hidden
-        .get(|_| !is_outdated, off_thread(router, move |strong| strong.hidden(id)))
+        .get(|_| !is_outdated, engines::off_thread(&serving.cluster, move |strong| strong.hidden(id)))
         .await
 }
 
 /// Returns the space of one namespace, or of all with a quota of space.
 pub(crate) async fn list(
-    router: &RouterState,
+    serving: &Serving,
     view: &View,
     only: Option<&NamespaceName>,
 ) -> Result<Vec<Storage>, Error> {
@@ -228,10 +212,10 @@ pub(crate) async fn list(
             continue;
         }
         let mut storage = Storage { namespace: name.clone(), quota, disk: None, hidden: Hidden::default() };
-        if dispatch::serves(router, record) {
-            storage.hidden = hidden(router, record, false).await?;
+        if engines::serves(&serving.cluster, record) {
+            storage.hidden = hidden(serving, record, false).await?;
             if only.is_some() || quota.is_some() {
-                storage.disk = Some(disk_space(router, record.id, quota.unwrap_or(u64::MAX)).await?);
+                storage.disk = Some(disk_space(serving, record.id, quota.unwrap_or(u64::MAX)).await?);
             }
         }
         all.push(storage);

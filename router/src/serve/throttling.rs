@@ -5,21 +5,21 @@ use duet_proto::{DataRequest, Error, Op, Stage};
 use duet_store::stages;
 use tokio::time::{Instant, sleep};
 
-use crate::state::RouterState;
+use crate::cluster::Cluster;
 
 /// Returns whether an operation may have to wait. A renewal that waits could cost the lease.
-pub(crate) fn may_apply(router: &RouterState, op: &Op) -> bool {
-    (router.strong.throttle().is_active() || router.strong.store().write_rate().is_some())
+pub(super) fn may_apply(cluster: &Cluster, op: &Op) -> bool {
+    (cluster.strong.throttle().is_active() || cluster.strong.store().write_rate().is_some())
         && op.is_write()
         && !matches!(op, Op::Lease { .. })
 }
 
-pub(crate) async fn wait(router: &RouterState, request: &DataRequest, deadline: Instant) -> Result<(), Error> {
+pub(super) async fn wait(cluster: &Cluster, request: &DataRequest, deadline: Instant) -> Result<(), Error> {
     let name = &request.namespace;
-    let Some(id) = router.view().namespace(name).map(|entry| entry.record.id) else { return Ok(()) };
-    let store_rate = router.strong.store().write_rate();
+    let Some(id) = cluster.view().namespace(name).map(|entry| entry.record.id) else { return Ok(()) };
+    let store_rate = cluster.strong.store().write_rate();
     let patience = (deadline - Instant::now()) / 2;
-    let Some(delay) = router.strong.throttle().delay(id, request.op.written_bytes(), store_rate, patience) else {
+    let Some(delay) = cluster.strong.throttle().delay(id, request.op.written_bytes(), store_rate, patience) else {
         let slower = if store_rate.is_some() { "the disk" } else { "one of its replicas" };
         let why = format!("{name} gets more writes than {slower} can take; send fewer at the same time");
         return Err(Error::Overloaded { why });

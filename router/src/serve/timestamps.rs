@@ -18,7 +18,8 @@ use tokio::{
     time::Instant,
 };
 
-use crate::state::RouterState;
+use super::Serving;
+use crate::cluster::Cluster;
 
 /// A request for timestamps that waits.
 #[derive(Debug)]
@@ -40,7 +41,8 @@ impl Timestamps {
 }
 
 /// Returns the first of `count` consecutive numbers.
-pub(crate) async fn take(router: &RouterState, count: u32, deadline: Instant) -> Result<u64, Error> {
+pub(crate) async fn take(serving: &Serving, count: u32, deadline: Instant) -> Result<u64, Error> {
+    let cluster = &*serving.cluster;
     if count == 0 {
         return Err(Error::InvalidRequest { why: "no timestamps are asked for: the count is at least 1".into() });
     }
@@ -49,29 +51,29 @@ pub(crate) async fn take(router: &RouterState, count: u32, deadline: Instant) ->
         let limit = limits::TIMESTAMPS;
         return Err(Error::TooLarge { what, size: count.into(), limit: limit.into() });
     }
-    router.barrier.pass(&router.catalog, deadline).await?;
+    cluster.barrier.pass(&cluster.catalog, deadline).await?;
     let (reply, answer) = oneshot::channel();
-    let stopped = || Error::Unavailable { node: router.config.me, why: "it is stopping".into() };
-    router.requests.timestamps.0.send(TimestampRequest { count, deadline, reply }).map_err(|_| stopped())?;
+    let stopped = || Error::Unavailable { node: cluster.config.me, why: "it is stopping".into() };
+    serving.timestamps.0.send(TimestampRequest { count, deadline, reply }).map_err(|_| stopped())?;
     answer.await.unwrap_or_else(|_| Err(stopped()))
 }
 
 /// Serves requests for timestamps until the router ends.
-pub(crate) async fn serve(router: &RouterState, mut requests: mpsc::UnboundedReceiver<TimestampRequest>) -> Error {
+pub(crate) async fn serve(cluster: &Cluster, mut requests: mpsc::UnboundedReceiver<TimestampRequest>) -> Error {
     let mut waiting = Vec::new();
     loop {
         // The sum of all counts must fit the command.
         if requests.recv_many(&mut waiting, (u32::MAX / limits::TIMESTAMPS) as usize).await == 0 {
             return Error::Unavailable {
-                node: router.config.me,
+                node: cluster.config.me,
                 why: "the router no longer accepts requests for timestamps".into(),
             };
         }
         let deadline = waiting.iter().map(|request| request.deadline).max().unwrap_or_else(Instant::now);
         let count = waiting.iter().map(|request| request.count).sum();
-        let proposed = Hlc::from_millis(router.clock.now_ms());
+        let proposed = Hlc::from_millis(cluster.clock.now_ms());
         let reserve = move |request| Command::Timestamps { request, proposed, count };
-        let taken = router.strong.propose(NamespaceId::SYSTEM, Epoch::FIRST, reserve, deadline).await;
+        let taken = cluster.strong.propose(NamespaceId::SYSTEM, Epoch::FIRST, reserve, deadline).await;
         let mut next = taken.map(|stamp| stamp.hlc.0);
         for TimestampRequest { count, reply, .. } in waiting.drain(..) {
             let _ = reply.send(next.clone());

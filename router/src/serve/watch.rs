@@ -26,8 +26,11 @@ use duet_proto::{
 use duet_store::{Commit, Feed};
 use tokio::time::{Instant, timeout_at};
 
-use super::{dispatch, store_wait::StoreWait};
-use crate::{catalog::NamespaceRecord, state::RouterState};
+use super::store_wait::StoreWait;
+use crate::{
+    catalog::NamespaceRecord,
+    cluster::{Cluster, engines},
+};
 
 /// While a request waits, the node checks this often whether it still gets all changes.
 const CHECK: Duration = Duration::from_secs(3);
@@ -36,7 +39,7 @@ const NEW: u64 = 1;
 
 /// A watch that is being answered.
 struct Run<'a> {
-    router: &'a RouterState,
+    cluster: &'a Cluster,
     request: &'a DataRequest,
     record: &'a NamespaceRecord,
     watch: &'a Watch,
@@ -45,23 +48,23 @@ struct Run<'a> {
 
 /// Answers a request for changes: at once if there are some, otherwise when there are, or when
 /// the time for holding the request is over.
-pub(crate) async fn answer(
-    router: &RouterState,
+pub(super) async fn answer(
+    cluster: &Cluster,
     record: &NamespaceRecord,
     request: &DataRequest,
     watch: &Watch,
     token: Option<Token>,
     deadline: Instant,
 ) -> Result<Answer, Error> {
-    let run = Run { router, request, record, watch, feed: router.strong.feed(record.id) };
+    let run = Run { cluster, request, record, watch, feed: cluster.strong.feed(record.id) };
     let page = run.answer(token, deadline).await?;
-    let leader = router.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
+    let leader = cluster.strong.leader(record.id, record.epoch).and_then(|(leader, _)| leader);
     let meta = Meta { epoch: record.epoch, mode: record.mode, leader, ..Meta::default() };
     Ok(Answer { outcome: Outcome::Watched(Box::new(page)), meta })
 }
 
-pub(crate) fn has_contact(router: &RouterState, record: &NamespaceRecord) -> bool {
-    let group = (record.mode == Mode::Strong).then(|| router.strong.leader(record.id, record.epoch)).flatten();
+pub(crate) fn has_contact(cluster: &Cluster, record: &NamespaceRecord) -> bool {
+    let group = (record.mode == Mode::Strong).then(|| cluster.strong.leader(record.id, record.epoch)).flatten();
     group.is_none_or(|(leader, _)| leader.is_some())
 }
 
@@ -160,7 +163,7 @@ impl Run<'_> {
     async fn read(&self, op: Op, deadline: Instant) -> Result<Answer, Error> {
         let request =
             DataRequest { consistency: Consistency::Local, ..DataRequest::new(self.request.namespace.clone(), op) };
-        dispatch::call_engine(self.router, self.record, request.into(), deadline).await
+        engines::call(self.cluster, self.record, request.into(), deadline).await
     }
 
     fn unexpected(&self) -> Error {
@@ -183,7 +186,7 @@ impl Run<'_> {
     }
 
     fn unavailable(&self, why: &str) -> Error {
-        Error::Unavailable { node: self.router.config.me, why: why.into() }
+        Error::Unavailable { node: self.cluster.config.me, why: why.into() }
     }
 
     /// Waits until the feed has every change up to a revision.
@@ -194,8 +197,9 @@ impl Run<'_> {
 
     /// Waits until the store has a revision of this epoch that the feed has. Only the store shows the jumps before it.
     async fn await_stored(&self, epoch: Epoch, revision: u64, deadline: Instant) -> Result<(), Error> {
-        let stored = || self.router.strong.timeline(self.record.id).map_err(|error| error.at(self.router.config.me));
-        let mut wait = StoreWait::new(self.router, self.record);
+        let stored =
+            || self.cluster.strong.timeline(self.record.id).map_err(|error| error.at(self.cluster.config.me));
+        let mut wait = StoreWait::new(self.cluster, self.record);
         while epoch == self.record.epoch && stored()?.is_some_and(|timeline| timeline.revision < revision) {
             if Instant::now() >= deadline || self.has_moved() {
                 return Err(self.unavailable("it has not stored the latest changes yet"));
@@ -208,26 +212,26 @@ impl Run<'_> {
     /// Returns whether the namespace has changed since the request began. The watcher then asks again,
     /// maybe another member.
     fn has_moved(&self) -> bool {
-        let view = self.router.view();
+        let view = self.cluster.view();
         let current = view.by_id(self.record.id).map(|(_, record)| record);
         current.is_none_or(|record| record.epoch != self.record.epoch || record.members != self.record.members)
     }
 
     /// Checks that this member still gets the changes of others.
     fn check_contact(&self) -> Result<(), Error> {
-        if has_contact(self.router, self.record) {
+        if has_contact(self.cluster, self.record) {
             return Ok(());
         }
         Err(self.unavailable("it has no contact with a leader, so it may miss changes"))
     }
 
     async fn catch_up(&self, token: Option<Token>, consistency: Consistency, deadline: Instant) -> Result<(), Error> {
-        dispatch::await_seen(self.router, self.record, &self.request.namespace, token, consistency, deadline).await
+        engines::await_seen(self.cluster, self.record, &self.request.namespace, token, consistency, deadline).await
     }
 
     /// Finds the position of a cursor in the feed.
     async fn resume(&self, cursor: &WatchCursor, deadline: Instant) -> Result<Resumed, Error> {
-        let config = &self.router.config;
+        let config = &self.cluster.config;
         let record = self.record;
         let here = |local: &&LocalPlace| (local.node, local.boot) == (config.me, config.start.boot);
         if let Some(local) = cursor.local.as_ref().filter(here)
@@ -240,7 +244,7 @@ impl Run<'_> {
         }
         self.end()?;
         if cursor.place.epoch() > record.epoch && !record.extension.recoveries.is_empty() {
-            self.router.catalog.refresh(deadline).await?;
+            self.cluster.catalog.refresh(deadline).await?;
             if !self.has_moved() {
                 return Err(compacted("the watcher knows a switch that a recovery has given up"));
             }
@@ -268,12 +272,12 @@ impl Run<'_> {
     /// member must give the same answer.
     fn check_compacted(&self, epoch: Epoch, revision: u64) -> Result<(), Error> {
         let timeline =
-            self.router.strong.timeline(self.record.id).map_err(|error| error.at(self.router.config.me))?;
+            self.cluster.strong.timeline(self.record.id).map_err(|error| error.at(self.cluster.config.me))?;
         let Some(timeline) = timeline else { return Ok(()) };
         // All entries from before an epoch, or a history, count as changed in its first revision. A watch of this
         // epoch would not hear of them. Only a new namespace has none.
         let mut missed = epoch == self.record.epoch && timeline.begin > NEW && revision < timeline.begin;
-        planted_bug!(self.router, RevisionsOfAnyEpoch, missed = false);
+        planted_bug!(self.cluster, RevisionsOfAnyEpoch, missed = false);
         let deleted = timeline.history.is_some() && timeline.compacted > revision + 1;
         if !missed && !deleted {
             return Ok(());
@@ -290,12 +294,12 @@ impl Run<'_> {
         }
         let place = |revision| WatchPosition::Revision { epoch, revision };
         let until = Instant::now() + CHECK;
-        let mut wait = StoreWait::new(self.router, self.record);
+        let mut wait = StoreWait::new(self.cluster, self.record);
         loop {
             // The replica may have been removed meanwhile.
             self.end()?;
-            let found = self.router.strong.changes_after(self.record.id, epoch, range, revision, self.bytes());
-            match found.map_err(|error| error.at(self.router.config.me))? {
+            let found = self.cluster.strong.changes_after(self.record.id, epoch, range, revision, self.bytes());
+            match found.map_err(|error| error.at(self.cluster.config.me))? {
                 Past::Found((commits, upto)) if upto > revision => {
                     let commit = |found: Changeset| Commit { place: place(found.revision), updates: found.updates };
                     return Ok((commits.into_iter().map(commit).collect(), place(upto)));
@@ -311,7 +315,7 @@ impl Run<'_> {
 
     /// Moves a cursor behind some events.
     fn advance(&self, cursor: &mut WatchCursor, known: Option<u64>, place: WatchPosition, events: &[WatchEvent]) {
-        let config = &self.router.config;
+        let config = &self.cluster.config;
         cursor.local = known.map(|sequence| LocalPlace { node: config.me, boot: config.start.boot, sequence });
         match (&place, &cursor.place) {
             (WatchPosition::Revision { revision: new, .. }, WatchPosition::Revision { revision: old, .. })

@@ -22,9 +22,9 @@ use duet_proto::{BaseInfo, EpochId, Mode, NamespaceName, Summary, planted_bug};
 use super::{EngineError, Pace, Track, strong_replicas::sealed};
 use crate::{
     catalog::{NamespaceRecord, View},
+    cluster::{Cluster, engines::has_current_replica},
     failpoint::failpoint,
-    replicas::fallbacks,
-    state::RouterState,
+    replicas::{Replicas, fallbacks},
 };
 
 /// Up to this many tombstones are deleted while writes wait. The group deletes larger numbers
@@ -38,37 +38,38 @@ const SEAL_WAIT: Duration = Duration::from_secs(5);
 /// Takes the next step for a replica of an earlier epoch. If the result is [`Pace::AtOnce`] or
 /// less, the replica of the current epoch must wait.
 pub(super) async fn advance(
-    router: &RouterState,
+    replicas: &Replicas,
     view: &View,
     name: &NamespaceName,
     record: &NamespaceRecord,
     track: &Track,
 ) -> Result<Pace, EngineError> {
-    if let Some(replica) = earlier_replica(router, record) {
-        return from_eventual(router, view, name, record, &replica).await;
+    if let Some(replica) = earlier_replica(&replicas.cluster, record) {
+        return from_eventual(replicas, view, name, record, &replica).await;
     }
-    match router.strong.groups_of(record.id).into_iter().find(|group| group.id.epoch < record.epoch) {
-        Some(group) => from_strong(router, name, record, &group, track).await,
+    match replicas.cluster.strong.groups_of(record.id).into_iter().find(|group| group.id.epoch < record.epoch) {
+        Some(group) => from_strong(replicas, name, record, &group, track).await,
         None => Ok(Pace::Settled),
     }
 }
 
 async fn from_eventual(
-    router: &RouterState,
+    replicas: &Replicas,
     view: &View,
     name: &NamespaceName,
     record: &NamespaceRecord,
     replica: &EventualReplicaInfo,
 ) -> Result<Pace, EngineError> {
+    let cluster = &*replicas.cluster;
     let id = replica.id;
     // A group has taken the records over. The catalog may be further by now, if the node has crashed in between.
-    if router.strong.groups_of(record.id).iter().any(|group| group.id.epoch > id.epoch) {
-        router.eventual.retire(id).await?;
+    if cluster.strong.groups_of(record.id).iter().any(|group| group.id.epoch > id.epoch) {
+        cluster.eventual.retire(id).await?;
         failpoint("switch.retired");
         return Ok(Pace::Now);
     }
     if let Some(why) = &replica.failed {
-        if record.owed.contains(&(router.config.me, id.epoch)) {
+        if record.owed.contains(&(cluster.config.me, id.epoch)) {
             // The replica may have writes that no other member has. After a restart it may be
             // readable, or an operator gives it up.
             tracing::debug!(
@@ -77,52 +78,52 @@ async fn from_eventual(
             );
             return Ok(Pace::Soon);
         }
-        keep_fallback(router, name, record, id).await?;
-        return remove_and_join(router, name, record, id).await;
+        keep_fallback(replicas, name, record, id).await?;
+        return remove_and_join(cluster, name, record, id).await;
     }
     let follows = id.epoch.0 + 1 == record.epoch.0 && record.mode == Mode::Strong;
-    if follows && record.starts(router.config.me) {
-        open_group(router, view, name, record, id).await?;
-        router.eventual.retire(id).await?;
+    if follows && record.starts(cluster.config.me) {
+        open_group(cluster, view, name, record, id).await?;
+        cluster.eventual.retire(id).await?;
         failpoint("switch.retired");
         return Ok(Pace::Now);
     }
     // The epoch has ended without this member.
-    let standing = router.eventual.standing(id).await;
+    let standing = cluster.eventual.standing(id).await;
     if standing.is_some_and(|standing| standing.fence < Some(record.fence_generation)) {
-        router.eventual.fence(id, record.fence_generation).await?;
+        cluster.eventual.fence(id, record.fence_generation).await?;
     }
-    keep_fallback(router, name, record, id).await?;
-    router.eventual.stash(id, record.end_of(id.epoch).cloned().unwrap_or_default()).await?;
+    keep_fallback(replicas, name, record, id).await?;
+    cluster.eventual.stash(id, record.end_of(id.epoch).cloned().unwrap_or_default()).await?;
     failpoint("late.stashed");
-    remove_and_join(router, name, record, id).await
+    remove_and_join(cluster, name, record, id).await
 }
 
 /// Keeps the records of an earlier epoch, unless the replica of the current one has taken them over.
 async fn keep_fallback(
-    router: &RouterState,
+    replicas: &Replicas,
     name: &NamespaceName,
     record: &NamespaceRecord,
     id: EpochId,
 ) -> Result<(), EngineError> {
-    if has_current_replica(router, record) {
+    if has_current_replica(&replicas.cluster, record) {
         return Ok(());
     }
-    fallbacks::keep(router, name, record, id).await
+    fallbacks::keep(replicas, name, record, id).await
 }
 
 /// Removes the replica of an earlier epoch that is not the base of the current one. Its records
 /// stay only if the replica of the current epoch uses them already.
 async fn remove_and_join(
-    router: &RouterState,
+    cluster: &Cluster,
     name: &NamespaceName,
     record: &NamespaceRecord,
     id: EpochId,
 ) -> Result<Pace, EngineError> {
-    if has_current_replica(router, record) {
-        router.eventual.retire(id).await?;
+    if has_current_replica(cluster, record) {
+        cluster.eventual.retire(id).await?;
     } else {
-        router.eventual.remove(id).await?;
+        cluster.eventual.remove(id).await?;
     }
     tracing::info!(
         namespace = %name, %id, epoch = %record.epoch,
@@ -131,40 +132,34 @@ async fn remove_and_join(
     Ok(Pace::Now)
 }
 
-/// Returns whether this node has the replica of the current epoch.
-pub(crate) fn has_current_replica(router: &RouterState, record: &NamespaceRecord) -> bool {
-    let replica = EpochId { namespace: record.id, epoch: record.epoch };
-    router.strong.group(record.id, record.epoch).is_some() || router.eventual.replica(replica).is_some()
-}
-
 /// Returns whether a failed replica, which may have late writes, occupies the place of the current
 /// one.
-pub(super) fn is_blocked(router: &RouterState, record: &NamespaceRecord) -> bool {
-    earlier_replica(router, record).is_some_and(|replica| replica.failed.is_some())
-        && !has_current_replica(router, record)
+pub(super) fn is_blocked(cluster: &Cluster, record: &NamespaceRecord) -> bool {
+    earlier_replica(cluster, record).is_some_and(|replica| replica.failed.is_some())
+        && !has_current_replica(cluster, record)
 }
 
 /// Creates the group of the current epoch over the records of the eventual replica. `view` is the catalog that has
 /// `record`.
 async fn open_group(
-    router: &RouterState,
+    cluster: &Cluster,
     view: &View,
     name: &NamespaceName,
     record: &NamespaceRecord,
     old: EpochId,
 ) -> Result<(), EngineError> {
-    let standing = router.eventual.standing(old).await.filter(|standing| standing.fence.is_some());
+    let standing = cluster.eventual.standing(old).await.filter(|standing| standing.fence.is_some());
     let standing = standing.ok_or_else(|| not_the_base(record, "the replica still accepts writes".into()))?;
     let Standing { base: mut held, .. } = standing;
     let base = expected(record, held.summary)?;
     let mut keep_tombstones = base.keep_tombstones;
-    planted_bug!(router, TombstonesForgotten, keep_tombstones = false);
+    planted_bug!(cluster, TombstonesForgotten, keep_tombstones = false);
     if !keep_tombstones && (1..=MAX_TOMBSTONES).contains(&held.summary.tombstones) {
-        match router.eventual.drop_tombstones(old).await {
+        match cluster.eventual.drop_tombstones(old).await {
             Ok(()) => held.summary.tombstones = 0,
             Err(EventualReplicaError::Invalid { why }) => {
                 tracing::warn!(namespace = %name, why, "cannot remove all tombstones yet");
-                held = router.eventual.standing(old).await.map_or(held, |standing| standing.base);
+                held = cluster.eventual.standing(old).await.map_or(held, |standing| standing.base);
             }
             Err(error) => return Err(error.into()),
         }
@@ -178,10 +173,10 @@ async fn open_group(
         revision: view.revisions.get(&record.id).map_or(0, |last| last.record.revision),
     };
     // A group of an earlier epoch may still exist.
-    for group in router.strong.groups_of(record.id) {
-        router.strong.retire(record.id, group.id.epoch).await?;
+    for group in cluster.strong.groups_of(record.id) {
+        cluster.strong.retire(record.id, group.id.epoch).await?;
     }
-    router.eventual.freeze(old);
+    cluster.eventual.freeze(old);
     let spec = GroupSpec {
         namespace: record.id,
         epoch: record.epoch,
@@ -191,38 +186,39 @@ async fn open_group(
         base: Some(base),
         counts: false,
     };
-    router.strong.create(spec).await?;
+    cluster.strong.create(spec).await?;
     tracing::info!(namespace = %name, epoch = %record.epoch, keys = base.summary.keys, "switched the replica to strong");
     failpoint("switch.created");
-    router.replicas.wakeups.announce_change();
+    cluster.wakeups.announce_change();
     Ok(())
 }
 
 async fn from_strong(
-    router: &RouterState,
+    replicas: &Replicas,
     name: &NamespaceName,
     record: &NamespaceRecord,
     group: &GroupInfo,
     track: &Track,
 ) -> Result<Pace, EngineError> {
+    let cluster = &*replicas.cluster;
     let id = group.id;
     let follows = id.epoch.0 + 1 == record.epoch.0 && record.mode == Mode::Eventual;
-    let here = router.eventual.replica(EpochId { namespace: record.id, epoch: record.epoch }).is_some();
+    let here = cluster.eventual.replica(EpochId { namespace: record.id, epoch: record.epoch }).is_some();
     if follows && here {
         if track.in_epoch() < ENDED_GROUP_KEPT {
             return Ok(Pace::Soon);
         }
-        router.strong.retire(id.namespace, id.epoch).await?;
+        cluster.strong.retire(id.namespace, id.epoch).await?;
         failpoint("switch.retired");
         return Ok(Pace::Settled);
     }
     // A member that has left and returned since then must not begin with the old data.
-    let follows = follows && record.starts(router.config.me);
-    let mut state = sealed(router, record, id.epoch)?;
-    planted_bug!(router, OpenBeforeSeal, state = router.strong.state(record.id, id.epoch)?);
+    let follows = follows && record.starts(cluster.config.me);
+    let mut state = sealed(cluster, record, id.epoch)?;
+    planted_bug!(cluster, OpenBeforeSeal, state = cluster.strong.state(record.id, id.epoch)?);
     if follows && let Some(state) = state {
         let mut checked = expected(record, state.summary).map(|_| ());
-        planted_bug!(router, OpenBeforeSeal, checked = Ok(()));
+        planted_bug!(cluster, OpenBeforeSeal, checked = Ok(()));
         checked?;
         let base = Base { last: state.last, summary: state.summary };
         let spec = EventualReplicaSpec {
@@ -233,21 +229,21 @@ async fn from_strong(
             members: record.engine_members(),
             base: Some(base),
         };
-        router.strong.hand_over(id.namespace, id.epoch)?;
-        router.eventual.create(spec).await?;
+        cluster.strong.hand_over(id.namespace, id.epoch)?;
+        cluster.eventual.create(spec).await?;
         tracing::info!(
             namespace = %name, epoch = %record.epoch, keys = state.summary.keys,
             "switched the replica to eventual"
         );
         failpoint("switch.opened");
-        router.replicas.wakeups.announce_change();
+        cluster.wakeups.announce_change();
         return Ok(Pace::Now);
     }
     if follows && track.in_epoch() < SEAL_WAIT {
         return Ok(Pace::AtOnce);
     }
-    keep_fallback(router, name, record, id).await?;
-    router.strong.remove(id.namespace, id.epoch).await?;
+    keep_fallback(replicas, name, record, id).await?;
+    cluster.strong.remove(id.namespace, id.epoch).await?;
     tracing::info!(
         namespace = %name, %id, epoch = %record.epoch,
         "the replica is too far behind; removing it to copy the data again"
@@ -272,6 +268,6 @@ fn not_the_base(record: &NamespaceRecord, why: String) -> EngineError {
 }
 
 /// Returns the eventual replica of an earlier epoch, if this node still has one.
-pub(super) fn earlier_replica(router: &RouterState, record: &NamespaceRecord) -> Option<EventualReplicaInfo> {
-    router.eventual.replicas_of(record.id).into_iter().find(|replica| replica.id.epoch < record.epoch)
+pub(super) fn earlier_replica(cluster: &Cluster, record: &NamespaceRecord) -> Option<EventualReplicaInfo> {
+    cluster.eventual.replicas_of(record.id).into_iter().find(|replica| replica.id.epoch < record.epoch)
 }

@@ -12,11 +12,12 @@ use duet_engine_strong::{GroupInfo, machine::Command};
 use duet_proto::{Epoch, EpochId, Error, Mode, NamespaceName, Stamp, Token, portion::Portion};
 use tokio::time::Instant;
 
-use super::{EngineError, Pace, epoch_transition, execute};
+use super::{EngineError, Pace, epoch_transition};
 use crate::{
     catalog::{Entry, NamespaceRecord, plan},
+    cluster::{Cluster, audit},
     failpoint::failpoint,
-    state::RouterState,
+    serve::Serving,
 };
 
 /// Late writes in one proposal.
@@ -30,26 +31,27 @@ const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(10);
 
 /// Takes the next step for the late writes of a namespace. `group` is its replica if it is strong.
 pub(super) async fn reconcile(
-    router: &RouterState,
+    serving: &Serving,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     group: Option<&GroupInfo>,
 ) -> Result<Pace, EngineError> {
+    let cluster = &*serving.cluster;
     let record = &entry.record;
-    if epoch_transition::earlier_replica(router, record).is_some() {
+    if epoch_transition::earlier_replica(cluster, record).is_some() {
         return Ok(Pace::Soon);
     }
-    let me = router.config.me;
-    let stashed = router.eventual.stashed(record.id, BATCH_WRITES.get(), BATCH_BYTES)?;
+    let me = cluster.config.me;
+    let stashed = cluster.eventual.stashed(record.id, BATCH_WRITES.get(), BATCH_BYTES)?;
     let mut epochs = stashed.iter().map(|(_, late)| late.stamp.epoch);
     if let Some(epoch) = epochs.find(|epoch| !record.owed.contains(&(me, *epoch))) {
-        return drop_unexpected(router, name, record, epoch, &stashed).await;
+        return drop_unexpected(cluster, name, record, epoch, &stashed).await;
     }
     if !stashed.is_empty() || record.is_owed(me) {
-        return deliver(router, name, entry, stashed).await;
+        return deliver(serving, name, entry, stashed).await;
     }
     if let Some(group) = group.filter(|_| record.owed.is_empty()) {
-        return drop_tombstones(router, name, record, group).await;
+        return drop_tombstones(cluster, name, record, group).await;
     }
     // Other members have late writes. When they have delivered them, the entry changes.
     Ok(Pace::Settled)
@@ -58,7 +60,7 @@ pub(super) async fn reconcile(
 /// Drops the late writes of an epoch that the namespace no longer expects. The group may have
 /// deleted the tombstones that would protect newer deletions from them.
 async fn drop_unexpected(
-    router: &RouterState,
+    cluster: &Cluster,
     name: &NamespaceName,
     record: &NamespaceRecord,
     epoch: Epoch,
@@ -69,42 +71,43 @@ async fn drop_unexpected(
     // If an operator did not give this member up, it has delivered them. The history does not reach
     // back to old switches.
     let past: Vec<_> = record.history.iter().filter(|past| past.epoch == epoch && !past.aborted).collect();
-    let brought = !past.is_empty() && past.iter().all(|past| !past.forgotten.contains(&router.config.me));
+    let brought = !past.is_empty() && past.iter().all(|past| !past.forgotten.contains(&cluster.config.me));
     tracing::info!(
         namespace = %name, %epoch, writes = stamps.len(), brought,
         "found late writes that the namespace does not wait for"
     );
-    let over = !record.is_owed(router.config.me);
-    router.eventual.unstash(record.id, stamps, brought, over).await?;
+    let over = !record.is_owed(cluster.config.me);
+    cluster.eventual.unstash(record.id, stamps, brought, over).await?;
     Ok(Pace::Now)
 }
 
 /// Proposes the oldest late writes. After the last ones, reports that all are delivered.
 async fn deliver(
-    router: &RouterState,
+    serving: &Serving,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     stashed: Vec<(Bytes, duet_proto::Record)>,
 ) -> Result<Pace, EngineError> {
+    let cluster = &*serving.cluster;
     let record = &entry.record;
     // The replica must first have the state of the group.
-    if record.mode == Mode::Strong && router.strong.state(record.id, record.epoch)?.is_none() {
+    if record.mode == Mode::Strong && cluster.strong.state(record.id, record.epoch)?.is_none() {
         return Ok(Pace::Soon);
     }
     let last = match record.mode {
-        Mode::Strong => router.eventual.count_stashed(record.id, stashed.len() + 1)? <= stashed.len(),
+        Mode::Strong => cluster.eventual.count_stashed(record.id, stashed.len() + 1)? <= stashed.len(),
         // A last, empty merge waits for all members.
         Mode::Eventual => stashed.is_empty(),
     };
     let stamps: Vec<Stamp> = stashed.iter().map(|(_, late)| late.stamp).collect();
     let mut brought = true;
     if !stashed.is_empty() || record.mode == Mode::Eventual {
-        let frontiers = router.eventual.stash_frontiers(record.id)?;
+        let frontiers = cluster.eventual.stash_frontiers(record.id)?;
         let seen = frontiers
             .iter()
             .map(|(epoch, frontier)| Token { epoch: *epoch, seen: frontier.iter().collect() })
             .collect();
-        match merge(router, record, stashed, seen).await {
+        match merge(serving, record, stashed, seen).await {
             Ok(()) => {}
             // The namespace no longer accepts late writes.
             Err(Error::InvalidRequest { .. }) => brought = false,
@@ -117,44 +120,45 @@ async fn deliver(
     }
     if last
         && let Some(plan) =
-            plan::late_writes_delivered(name, entry, router.config.me, &router.eventual.stash_frontiers(record.id)?)
+            plan::late_writes_delivered(name, entry, cluster.config.me, &cluster.eventual.stash_frontiers(record.id)?)
     {
-        if !execute(router, &plan).await {
+        if !audit::try_once(cluster, &plan).await {
             return Ok(Pace::Soon);
         }
         failpoint("late.brought");
     }
     tracing::info!(namespace = %name, writes = stamps.len(), brought, "handled late writes");
-    router.metrics.count(|metrics| metrics.late(stamps.len() as u64, brought));
-    router.eventual.unstash(record.id, stamps, brought, last).await?;
+    cluster.metrics.count(|metrics| metrics.late(stamps.len() as u64, brought));
+    cluster.eventual.unstash(record.id, stamps, brought, last).await?;
     Ok(if last { Pace::Soon } else { Pace::AtOnce })
 }
 
 /// Merges late writes into the current epoch.
 async fn merge(
-    router: &RouterState,
+    serving: &Serving,
     record: &NamespaceRecord,
     records: Vec<(Bytes, duet_proto::Record)>,
     seen: Vec<Token>,
 ) -> Result<(), Error> {
+    let cluster = &*serving.cluster;
     let bytes: usize = records.iter().map(|(key, late)| key.len() + late.body.size()).sum();
     let deadline = Instant::now()
         + PROPOSAL_TIMEOUT
-        + router.catalog.margin()
+        + cluster.catalog.margin()
         + TIMEOUT_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
     if record.mode == Mode::Eventual {
         // Each base set has a member of a majority. After the report, any member answers the sessions of these writes.
         let members = record.members.len() as u32;
         let late = LateWrites { copies: if records.is_empty() { members } else { members / 2 + 1 }, records, seen };
-        return router
+        return cluster
             .eventual
             .merge_late(EpochId { namespace: record.id, epoch: record.epoch }, late, deadline)
             .await;
     }
-    let now_ms = router.clock.now_ms();
+    let now_ms = cluster.clock.now_ms();
     let late = move |request| Command::JudgedLate { request, records, seen, now_ms };
-    let merged = router.strong.propose(record.id, record.epoch, late, deadline).await;
-    router.requests.conflicts.expect(record.id);
+    let merged = cluster.strong.propose(record.id, record.epoch, late, deadline).await;
+    serving.expect_conflicts(record.id);
     merged.map(drop)
 }
 
@@ -164,21 +168,21 @@ async fn merge(
 /// before it is done. The members began the epoch with different numbers of tombstones, so
 /// afterwards each member that still has some continues.
 async fn drop_tombstones(
-    router: &RouterState,
+    cluster: &Cluster,
     name: &NamespaceName,
     record: &NamespaceRecord,
     group: &GroupInfo,
 ) -> Result<Pace, EngineError> {
-    let Some(state) = router.strong.state(record.id, record.epoch)? else { return Ok(Pace::Later) };
+    let Some(state) = cluster.strong.state(record.id, record.epoch)? else { return Ok(Pace::Later) };
     if !state.keep_tombstones && state.summary.tombstones == 0 || state.sealed.is_some() {
         return Ok(Pace::Settled);
     }
-    if state.keep_tombstones && group.leader != Some(router.config.me) {
+    if state.keep_tombstones && group.leader != Some(cluster.config.me) {
         return Ok(Pace::Later);
     }
     let drop_tombstones = |request| Command::DropTombstones { request };
     if let Err(error) =
-        router.strong.propose(record.id, record.epoch, drop_tombstones, Instant::now() + PROPOSAL_TIMEOUT).await
+        cluster.strong.propose(record.id, record.epoch, drop_tombstones, Instant::now() + PROPOSAL_TIMEOUT).await
     {
         tracing::debug!(namespace = %name, %error, "cannot remove tombstones yet");
     }

@@ -10,15 +10,16 @@ use duet_proto::{BaseInfo, Epoch, EpochId, NamespaceName, Stamp, Summary, plante
 use duet_store::Batch;
 use tokio::time::Instant;
 
-use super::{CAMPAIGNS, EngineError, Pace, Track, eventual_replicas::report_switch, execute, late};
+use super::{EngineError, Pace, Track, eventual_replicas::report_switch, late};
 use crate::{
     catalog::{
         self, Entry, NamespaceRecord, NamespaceState, StepRecord, Switch, View,
         plan::{self, ReplicaReport},
     },
+    cluster::{CAMPAIGNS, Cluster, audit},
     failpoint::failpoint,
     replicas::fallbacks,
-    state::RouterState,
+    serve::Serving,
 };
 
 /// Time limit for a proposal of the seal. Afterwards it is proposed again.
@@ -29,27 +30,28 @@ const LEADER_WAIT: Duration = Duration::from_secs(1);
 
 /// Takes the next step for the replica of a strong namespace.
 pub(super) async fn reconcile(
-    router: &RouterState,
+    serving: &Serving,
     view: &View,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     track: &mut Track,
 ) -> Result<Pace, EngineError> {
+    let cluster = &*serving.cluster;
     let record = &entry.record;
-    let me = router.config.me;
+    let me = cluster.config.me;
     let id = record.id;
-    let Some(group) = router.strong.group(id, record.epoch) else {
-        if !router.registration.is_registered() {
+    let Some(group) = cluster.strong.group(id, record.epoch) else {
+        if !cluster.registration.is_registered() {
             // If the disk is an old copy, this node may have lost a replica that it had. It must
             // not create that one again.
             return Ok(Pace::Soon);
         }
-        create(router, view, name, record).await?;
+        create(cluster, view, name, record).await?;
         return Ok(Pace::Now);
     };
     if group.leader.is_none() && record.first_leader() == Some(me) && track.campaigns() < CAMPAIGNS {
         if track.may_campaign() {
-            router.strong.campaign(id, record.epoch).await?;
+            cluster.strong.campaign(id, record.epoch).await?;
         }
         return Ok(Pace::AtOnce);
     }
@@ -57,21 +59,21 @@ pub(super) async fn reconcile(
         NamespaceState::Moving { to, .. } => {
             if group.leader == Some(me) {
                 let voters = to.iter().copied().collect();
-                if router.strong.set_members(id, record.epoch, voters).await? == MembersChange::Done {
-                    execute(router, &plan::members_moved(name, entry, to)).await;
+                if cluster.strong.set_members(id, record.epoch, voters).await? == MembersChange::Done {
+                    audit::try_once(cluster, &plan::members_moved(name, entry, to)).await;
                 }
             }
             Ok(Pace::Soon)
         }
         NamespaceState::Switching(Switch { step: StepRecord::Ending { .. }, .. }) => {
-            Ok(end_epoch(router, name, entry, &group, track).await?)
+            Ok(end_epoch(cluster, name, entry, &group, track).await?)
         }
         _ => {
-            let configured = configure(router, name, record, &group).await?;
+            let configured = configure(cluster, name, record, &group).await?;
             let late = if record.ended.is_empty() {
                 Pace::Settled
             } else {
-                late::reconcile(router, name, entry, Some(&group)).await?
+                late::reconcile(serving, name, entry, Some(&group)).await?
             };
             Ok(late.min(configured))
         }
@@ -84,22 +86,22 @@ pub(super) async fn reconcile(
 /// The leader proposes that. The other members check again later, because the leader may fail before
 /// it is done. They are done when their own replica has applied the setting.
 async fn configure(
-    router: &RouterState,
+    cluster: &Cluster,
     name: &NamespaceName,
     record: &NamespaceRecord,
     group: &GroupInfo,
 ) -> Result<Pace, EngineError> {
-    let view = router.view();
+    let view = cluster.view();
     let history = view.settings_of(record.id).history();
     // A change of the setting marks the namespace again.
-    let timeline = router.strong.timeline(record.id)?;
+    let timeline = cluster.strong.timeline(record.id)?;
     let revision = view.safeguards_of(name).first_revision;
     let configured = timeline.filter(|timeline| timeline.history == history);
     if configured.is_some_and(|timeline| timeline.revision >= revision) {
         return Ok(Pace::Settled);
     }
-    if group.leader != Some(router.config.me) {
-        planted_bug!(router, SettingsOfFirstLeader, return Ok(Pace::Settled));
+    if group.leader != Some(cluster.config.me) {
+        planted_bug!(cluster, SettingsOfFirstLeader, return Ok(Pace::Settled));
         return Ok(Pace::Later);
     }
     let deadline = Instant::now() + SEAL_TIMEOUT;
@@ -107,7 +109,7 @@ async fn configure(
         None => Command::Configure { request, history },
         Some(_) => Command::RaiseRevision { request, revision },
     };
-    let proposed = router.strong.propose(record.id, record.epoch, command, deadline).await;
+    let proposed = cluster.strong.propose(record.id, record.epoch, command, deadline).await;
     if let Err(error) = &proposed {
         tracing::debug!(namespace = %name, %error, "cannot configure the revisions yet");
     }
@@ -115,17 +117,17 @@ async fn configure(
 }
 
 async fn create(
-    router: &RouterState,
+    cluster: &Cluster,
     view: &View,
     name: &NamespaceName,
     record: &NamespaceRecord,
 ) -> Result<(), GroupError> {
     // If the epoch has a base, `epoch_transition` creates the replicas over it. This one joins
     // without data.
-    let founds = record.starts(router.config.me) && record.base.is_none();
+    let founds = record.starts(cluster.config.me) && record.base.is_none();
     // A deleted namespace with this name has used the revisions before.
     let mut reached = view.reached(name);
-    planted_bug!(router, RevisionsAgain, reached = 0);
+    planted_bug!(cluster, RevisionsAgain, reached = 0);
     let base = GroupBase {
         last: Stamp::default(),
         summary: Summary::EMPTY,
@@ -143,52 +145,52 @@ async fn create(
         // The transaction that has created the namespace has noted it, so all founders agree.
         counts: view.revisions.contains_key(&record.id),
     };
-    router.strong.create(spec).await?;
+    cluster.strong.create(spec).await?;
     tracing::info!(namespace = %name, epoch = %record.epoch, founds, "created a strong replica");
-    router.replicas.wakeups.announce_change();
+    cluster.wakeups.announce_change();
     Ok(())
 }
 
 /// Ends a strong epoch. The leader proposes the seal, or after a while another member. Each member
 /// that has applied it reports its data.
 async fn end_epoch(
-    router: &RouterState,
+    cluster: &Cluster,
     name: &NamespaceName,
     entry: &Entry<NamespaceRecord>,
     group: &GroupInfo,
     track: &Track,
 ) -> Result<Pace, EngineError> {
     let record = &entry.record;
-    let proposes = group.leader == Some(router.config.me) || track.in_attempt() > LEADER_WAIT;
-    if sealed(router, record, record.epoch)?.is_none() && proposes {
+    let proposes = group.leader == Some(cluster.config.me) || track.in_attempt() > LEADER_WAIT;
+    if sealed(cluster, record, record.epoch)?.is_none() && proposes {
         let next = record.epoch.next();
         let seal = move |request| Command::Seal { request, next };
-        let proposed = router.strong.propose(record.id, record.epoch, seal, Instant::now() + SEAL_TIMEOUT).await;
+        let proposed = cluster.strong.propose(record.id, record.epoch, seal, Instant::now() + SEAL_TIMEOUT).await;
         if let Err(error) = proposed {
             tracing::debug!(namespace = %name, %error, "cannot end the epoch yet");
             return Ok(Pace::Soon);
         }
         failpoint("switch.seal_proposed");
     }
-    let Some(state) = sealed(router, record, record.epoch)? else { return Ok(Pace::AtOnce) };
-    if record.has_ended_at(router.config.me) {
+    let Some(state) = sealed(cluster, record, record.epoch)? else { return Ok(Pace::AtOnce) };
+    if record.has_ended_at(cluster.config.me) {
         return Ok(Pace::AtOnce);
     }
     // Make the state durable before the report. When a majority has reported, other members may
     // delete their data.
-    router.committer.submit(Batch::new()).await?;
+    cluster.committer.submit(Batch::new()).await?;
     let data = BaseInfo { last: state.last, digest: state.summary.digest, keys: state.summary.keys };
     let base = catalog::Base { data, answers: true, keep_tombstones: false };
-    report_switch(router, name, entry, &ReplicaReport::Strong(Some(base)), track).await;
+    report_switch(cluster, name, entry, &ReplicaReport::Strong(Some(base)), track).await;
     Ok(Pace::AtOnce)
 }
 
 /// Returns the final state of a strong epoch, if its seal is applied here.
 pub(super) fn sealed(
-    router: &RouterState,
+    cluster: &Cluster,
     record: &NamespaceRecord,
     epoch: Epoch,
 ) -> Result<Option<State>, EngineError> {
-    let state = fallbacks::intact_state(router, EpochId { namespace: record.id, epoch })?;
+    let state = fallbacks::intact_state(cluster, EpochId { namespace: record.id, epoch })?;
     Ok(state.filter(|state| state.sealed.is_some()))
 }

@@ -20,7 +20,7 @@ use super::{
     replay::REPLAYED,
     rows::Entry,
 };
-use crate::state::RouterState;
+use crate::{cluster::Cluster, serve::Serving};
 
 /// The longest time for which a write waits until the last entries have run. Otherwise a steady load would keep the outbox from
 /// ever becoming empty.
@@ -28,20 +28,21 @@ const LAST_ENTRIES: Duration = Duration::from_secs(2);
 
 /// Runs a write that allows a deferral. `ordinary` runs it without one.
 pub(crate) async fn write(
-    router: &RouterState,
+    serving: &Serving,
     user: &Who,
     request: &DataRequest,
     ordinary: impl Future<Output = Result<Answer, Error>>,
     deadline: Instant,
 ) -> Result<Answer, Error> {
-    request.validate(router.config.value_max)?;
+    let cluster = &*serving.cluster;
+    request.validate(cluster.config.value_max)?;
     let intent = Intent::of(&request.op)?;
-    let id = deferring_epoch(router, request);
+    let id = deferring_epoch(cluster, request);
     let name = &request.namespace;
-    let Some(outbox) = id.map(|_| router.outboxes.open(name)).or_else(|| router.outboxes.get(name)) else {
+    let Some(outbox) = id.map(|_| serving.outboxes.open(name)).or_else(|| serving.outboxes.get(name)) else {
         return ordinary.await;
     };
-    let intake = Intake { router, outbox: &outbox, user, request, intent, deadline };
+    let intake = Intake { serving, outbox: &outbox, user, request, intent, deadline };
 
     let is_repeated = request.options.defer == Defer::Repeated;
     if let Some(answer) = intake.recognize(is_repeated).await? {
@@ -50,7 +51,7 @@ pub(crate) async fn write(
     // This copy can neither queue behind the waiting writes nor overtake them.
     if is_repeated && !intake.becomes_empty().await {
         let why = "its earlier deferred writes must run first".into();
-        return Err(Error::Unavailable { node: router.config.me, why });
+        return Err(Error::Unavailable { node: cluster.config.me, why });
     }
     let id = id.filter(|_| !is_repeated);
     if let Some(id) = id
@@ -70,16 +71,16 @@ pub(crate) async fn write(
 }
 
 /// Returns the epoch in which this node may defer a request.
-fn deferring_epoch(router: &RouterState, request: &DataRequest) -> Option<EpochId> {
-    let view = router.view();
+fn deferring_epoch(cluster: &Cluster, request: &DataRequest) -> Option<EpochId> {
+    let view = cluster.view();
     let record = &view.namespace(&request.namespace)?.record;
     let is_current = [record.epoch, Default::default()].contains(&request.epoch)
         && request.attempt.is_none_or(|attempt| attempt.epoch == record.epoch);
-    (is_current && accepts(router, &view, record)).then_some(EpochId { namespace: record.id, epoch: record.epoch })
+    (is_current && accepts(cluster, &view, record)).then_some(EpochId { namespace: record.id, epoch: record.epoch })
 }
 
 struct Intake<'a> {
-    router: &'a RouterState,
+    serving: &'a Serving,
     outbox: &'a Outbox,
     user: &'a Who,
     request: &'a DataRequest,
@@ -90,21 +91,22 @@ struct Intake<'a> {
 impl Intake<'_> {
     /// Returns the ticket of an earlier copy. Without one, `may_run` notes that this copy may be in the log: no other may be deferred then.
     async fn recognize(&self, may_run: bool) -> Result<Option<Answer>, Error> {
-        let Intake { router, outbox, .. } = self;
+        let Intake { serving, outbox, .. } = self;
         let Some(attempt) = &self.request.attempt else { return Ok(None) };
         let turn = outbox.turn.lock().await;
-        let number = outbox.rows.number_of(&**router.strong.store(), attempt).map_err(|error| self.fault(error))?;
+        let number =
+            outbox.rows.number_of(&**serving.cluster.strong.store(), attempt).map_err(|error| self.fault(error))?;
         if number.is_none() {
             if !may_run {
                 return Ok(None);
             }
             let mut batch = Batch::new();
-            outbox.rows.note_proposal(&mut batch, attempt, router.clock.latest_ms());
-            router.strong.store().write(batch).map_err(|error| self.fault(error))?;
+            outbox.rows.note_proposal(&mut batch, attempt, serving.cluster.clock.latest_ms());
+            serving.cluster.strong.store().write(batch).map_err(|error| self.fault(error))?;
         }
         drop(turn);
 
-        outbox.sync(router).await.map_err(unknown)?;
+        outbox.sync(&serving.cluster).await.map_err(unknown)?;
         Ok(number.map(|number| self.ticket(number)))
     }
 
@@ -121,39 +123,39 @@ impl Intake<'_> {
 
     /// Stores the write. Returns `None` if it must take the ordinary way.
     async fn defer(&self, id: EpochId) -> Result<Option<Answer>, Error> {
-        let Intake { router, outbox, .. } = self;
+        let Intake { serving, outbox, .. } = self;
         let turn = outbox.turn.lock().await;
         let number = match self.earlier_copy(id).map_err(|error| self.fault(error))? {
             EarlierCopy::Ran(result) => return result.map(|outcome| Some(self.answer(outcome))),
             EarlierCopy::MayRun => return Ok(None),
             EarlierCopy::Waits(number) => number,
             // The ordinary way has the error for a full disk.
-            EarlierCopy::None if router.monitor.sensors.get().is_some_and(|sensors| sensors.free() == 0) => {
+            EarlierCopy::None if serving.cluster.monitor.sensors.get().is_some_and(|sensors| sensors.free() == 0) => {
                 return Ok(None);
             }
             EarlierCopy::None => self.add(id).await?,
         };
         drop(turn);
 
-        planted_bug!(router, TicketsBeforeSync, {
+        planted_bug!(serving.cluster, TicketsBeforeSync, {
             outbox.progress.send_modify(|progress| progress.synced = number);
             return Ok(Some(self.ticket(number)));
         });
-        outbox.sync(router).await.map_err(unknown)?;
+        outbox.sync(&serving.cluster).await.map_err(unknown)?;
         Ok(Some(self.ticket(number)))
     }
 
     fn earlier_copy(&self, id: EpochId) -> Result<EarlierCopy, StoreError> {
-        let Intake { router, outbox, .. } = self;
+        let Intake { serving, outbox, .. } = self;
         let Some(attempt) = self.request.attempt else { return Ok(EarlierCopy::None) };
-        let store = &**router.strong.store();
+        let store = &**serving.cluster.strong.store();
         if let Some(number) = outbox.rows.number_of(store, &attempt)? {
             return Ok(EarlierCopy::Waits(number));
         }
         // Only an idempotency key can come again as a first copy. The replica has the answer once its entry is deleted.
         if self.request.options.has_idempotency_key
             && let Recall::Ran(result) =
-                router.strong.recall(id.namespace, id.epoch, &WriteId { seen: u64::MAX, ..attempt })?
+                serving.cluster.strong.recall(id.namespace, id.epoch, &WriteId { seen: u64::MAX, ..attempt })?
         {
             return Ok(EarlierCopy::Ran(result));
         }
@@ -162,7 +164,7 @@ impl Intake<'_> {
 
     /// Adds an entry, and returns its number. The caller has the turn.
     async fn add(&self, id: EpochId) -> Result<u64, Error> {
-        let Intake { router, outbox, intent, .. } = self;
+        let Intake { serving, outbox, intent, .. } = self;
         let shown = self.show(id).await?;
         for condition in &intent.conditions {
             let shown = &shown[&Target::of_condition(condition)];
@@ -182,8 +184,8 @@ impl Intake<'_> {
             namespace: id.namespace,
             epoch: id.epoch,
             user: self.user.clone(),
-            deferred_ms: router.clock.latest_ms(),
-            is_time_confirmed: router.clock.standing() == Standing::Confirmed,
+            deferred_ms: serving.cluster.clock.latest_ms(),
+            is_time_confirmed: serving.cluster.clock.standing() == Standing::Confirmed,
             attempt: self.request.attempt,
             owner: self.request.options.key_owner,
             unchanged,
@@ -196,13 +198,13 @@ impl Intake<'_> {
 
         let mut batch = Batch::new();
         outbox.rows.add(&mut batch, &entry, &effects(&entry, &shown), &mut totals);
-        outbox.write(router, batch, totals).map_err(unknown)?;
+        outbox.write(&serving.cluster, batch, totals).map_err(unknown)?;
         Ok(entry.number)
     }
 
     /// Returns all targets of the write as this node shows them.
     async fn show(&self, id: EpochId) -> Result<BTreeMap<Target, Shown>, Error> {
-        let Intake { router, outbox, request, intent, deadline, .. } = self;
+        let Intake { serving, outbox, request, intent, deadline, .. } = self;
         let changed = intent.changes.iter().flat_map(Target::of_change);
         let mut needs_value = BTreeMap::from_iter(changed.map(|target| (target, false)));
         for condition in &intent.conditions {
@@ -211,7 +213,7 @@ impl Intake<'_> {
         }
 
         let reads = needs_value.iter().map(|(target, needs_value)| (target.clone(), target.read(!needs_value)));
-        let reading = overlay::show(router, outbox, id.namespace, request, reads.collect(), *deadline).await?;
+        let reading = overlay::show(serving, outbox, id.namespace, request, reads.collect(), *deadline).await?;
         let Meta { epoch, mode, .. } = reading.answer.meta;
         if epoch != id.epoch {
             return Err(Error::EpochChanged { namespace: request.namespace.clone(), epoch, mode });
@@ -221,8 +223,8 @@ impl Intake<'_> {
 
     /// Refuses at once what the replay would refuse: a put or a delete of a key with a typed value.
     fn check_plain_keys(&self, id: EpochId) -> Result<(), Error> {
-        let rows = Stored::new(&**self.router.strong.store(), id.namespace);
-        let now = Hlc::from_millis(self.router.clock.now_ms());
+        let rows = Stored::new(&**self.serving.cluster.strong.store(), id.namespace);
+        let now = Hlc::from_millis(self.serving.cluster.clock.now_ms());
         for change in &self.intent.changes {
             let [Target::Key(key)] = &Target::of_change(change)[..] else { continue };
             match (duet_typed::check_plain(&rows, key, now, Rules::NEWEST), change) {
@@ -243,7 +245,7 @@ impl Intake<'_> {
             return Err(Error::TooLarge { what: Resource::TransactionBytes, size: entry.size(), limit });
         }
 
-        let all = self.router.outboxes.all.lock();
+        let all = self.serving.outboxes.all.lock();
         let totals = || all.values().map(|outbox| outbox.totals());
         let writes: u64 = totals().map(|totals| totals.waiting + totals.refused).sum();
         let bytes: u64 = totals().map(|totals| totals.bytes).sum();
@@ -255,7 +257,7 @@ impl Intake<'_> {
     }
 
     fn ticket(&self, number: u64) -> Answer {
-        self.answer(Outcome::Deferred(Ticket { node: self.router.config.me, number }))
+        self.answer(Outcome::Deferred(Ticket { node: self.serving.cluster.config.me, number }))
     }
 
     fn answer(&self, outcome: Outcome) -> Answer {
@@ -263,7 +265,7 @@ impl Intake<'_> {
     }
 
     fn fault(&self, error: StoreError) -> Error {
-        error.at(self.router.config.me)
+        error.at(self.serving.cluster.config.me)
     }
 }
 

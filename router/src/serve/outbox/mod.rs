@@ -30,11 +30,14 @@ use tokio::{
 
 use self::rows::{Entry, Rows, Totals};
 pub(crate) use self::{intake::write, overlay::read, replay::run};
-use super::{dispatch, storage};
+use super::Serving;
 use crate::{
     catalog::{NamespaceRecord, NamespaceState, View},
-    cluster::calls::{self, Question, Reply},
-    state::RouterState,
+    cluster::{
+        Cluster,
+        calls::{self, Question, Reply},
+        engines,
+    },
 };
 
 /// The writes in one page of a list.
@@ -107,19 +110,19 @@ impl Outbox {
     }
 
     /// Writes rows with their new totals. The caller has the turn. The rows are visible at once, and durable after [`Outbox::sync`].
-    fn write(&self, router: &RouterState, mut batch: Batch, totals: Totals) -> Result<(), StoreError> {
+    fn write(&self, cluster: &Cluster, mut batch: Batch, totals: Totals) -> Result<(), StoreError> {
         self.rows.put_totals(&mut batch, &totals);
-        router.strong.store().write(batch)?;
+        cluster.strong.store().write(batch)?;
         self.progress.send_modify(|progress| progress.totals = totals);
         Ok(())
     }
 
     /// Makes all earlier changes durable, also if the caller does not wait.
-    fn sync(&self, router: &RouterState) -> impl Future<Output = Result<(), StoreError>> + use<> {
+    fn sync(&self, cluster: &Cluster) -> impl Future<Output = Result<(), StoreError>> + use<> {
         let last = self.totals().last;
         let progress = self.progress.clone();
         let (answer, synced) = oneshot::channel();
-        router.committer.submit_with(Batch::new(), move |result| {
+        cluster.committer.submit_with(Batch::new(), move |result| {
             if result.is_ok() {
                 progress.send_modify(|progress| progress.synced = progress.synced.max(last));
             }
@@ -130,22 +133,23 @@ impl Outbox {
 }
 
 /// Returns whether this node defers the writes of a namespace when it has no quorum.
-pub(crate) fn accepts(router: &RouterState, view: &View, record: &NamespaceRecord) -> bool {
+pub(crate) fn accepts(cluster: &Cluster, view: &View, record: &NamespaceRecord) -> bool {
     view.settings_of(record.id).deferred
         && record.mode == Mode::Strong
         && !matches!(record.state, NamespaceState::Deleting { .. })
-        && dispatch::serves(router, record)
-        && !router.config.site.tie_breaker
+        && engines::serves(cluster, record)
+        && !cluster.config.site.tie_breaker
 }
 
 /// Returns the outboxes that have writes, or would get some without a quorum.
-pub(crate) fn statuses(router: &RouterState) -> Vec<OutboxStatus> {
-    let view = router.view();
+pub(crate) fn statuses(serving: &Serving) -> Vec<OutboxStatus> {
+    let cluster = &*serving.cluster;
+    let view = cluster.view();
     let accepts_name =
-        |name: &NamespaceName| view.namespace(name).is_some_and(|entry| accepts(router, &view, &entry.record));
-    let mut all = router.outboxes.totals();
+        |name: &NamespaceName| view.namespace(name).is_some_and(|entry| accepts(cluster, &view, &entry.record));
+    let mut all = serving.outboxes.totals();
     all.retain(|_, totals| totals.waiting + totals.refused > 0);
-    for (name, _) in view.namespaces.iter().filter(|(_, entry)| accepts(router, &view, &entry.record)) {
+    for (name, _) in view.namespaces.iter().filter(|(_, entry)| accepts(cluster, &view, &entry.record)) {
         all.entry(name.clone()).or_default();
     }
 
@@ -162,28 +166,29 @@ pub(crate) fn statuses(router: &RouterState) -> Vec<OutboxStatus> {
 
 /// Lists or dismisses writes. The node that knows the client checks its permissions.
 pub(crate) async fn answer(
-    router: &RouterState,
+    serving: &Serving,
     name: &NamespaceName,
     request: OutboxRequest,
 ) -> Result<OutboxPage, Error> {
-    let Some(outbox) = router.outboxes.get(name) else { return Ok(OutboxPage::default()) };
-    let me = router.config.me;
+    let cluster = &*serving.cluster;
+    let Some(outbox) = serving.outboxes.get(name) else { return Ok(OutboxPage::default()) };
+    let me = cluster.config.me;
     match request {
         OutboxRequest::List { from, limit, only_refused } => {
             let most = LISTED.get().min(limit.max(1) as usize);
-            storage::off_thread(router, move |strong| {
+            engines::off_thread(cluster, move |strong| {
                 Ok(list(&*strong.store().snapshot(), &outbox, Ticket { node: me, number: from }, most, only_refused))
             })
             .await?
             .map_err(|error| error.at(me))
         }
         OutboxRequest::Find(number) => {
-            let entry = outbox.rows.entry(&**router.strong.store(), number).map_err(|error| error.at(me))?;
+            let entry = outbox.rows.entry(&**cluster.strong.store(), number).map_err(|error| error.at(me))?;
             Ok(OutboxPage { writes: Vec::from_iter(entry.map(|entry| listed(me, entry))), next: None })
         }
         OutboxRequest::Dismiss(number) => {
-            dismiss(router, &outbox, number).await?;
-            outbox.sync(router).await.map_err(|error| error.at(me))?;
+            dismiss(cluster, &outbox, number).await?;
+            outbox.sync(&serving.cluster).await.map_err(|error| error.at(me))?;
             Ok(OutboxPage::default())
         }
     }
@@ -221,10 +226,10 @@ fn listed(node: NodeId, entry: Entry) -> DeferredWrite {
     DeferredWrite::new(Ticket { node, number: entry.number }, user, entry.deferred_ms, entry.intent, entry.refusal)
 }
 
-async fn dismiss(router: &RouterState, outbox: &Outbox, number: u64) -> Result<(), Error> {
-    let me = router.config.me;
+async fn dismiss(cluster: &Cluster, outbox: &Outbox, number: u64) -> Result<(), Error> {
+    let me = cluster.config.me;
     let _turn = outbox.turn.lock().await;
-    let Some(entry) = outbox.rows.entry(&**router.strong.store(), number).map_err(|error| error.at(me))? else {
+    let Some(entry) = outbox.rows.entry(&**cluster.strong.store(), number).map_err(|error| error.at(me))? else {
         return Ok(());
     };
     if entry.refusal.is_none() {
@@ -235,20 +240,20 @@ async fn dismiss(router: &RouterState, outbox: &Outbox, number: u64) -> Result<(
     let mut batch = Batch::new();
     let mut totals = outbox.totals();
     outbox.rows.delete(&mut batch, &entry, &mut totals);
-    outbox.write(router, batch, totals).map_err(|error| error.at(me))
+    outbox.write(cluster, batch, totals).map_err(|error| error.at(me))
 }
 
 /// Refuses a switch to eventual while deferred writes may wait. They need their conditions, which eventual mode cannot check.
-pub(crate) async fn check_empty(router: &RouterState, name: &NamespaceName, deadline: Instant) -> Result<(), Error> {
-    let view = router.view();
+pub(crate) async fn check_empty(cluster: &Cluster, name: &NamespaceName, deadline: Instant) -> Result<(), Error> {
+    let view = cluster.view();
     let Some(record) = view.namespace(name).map(|entry| &entry.record) else { return Ok(()) };
     if !view.settings_of(record.id).deferred || record.mode != Mode::Strong {
         return Ok(());
     }
 
-    let deadline = deadline.min(Instant::now() + PATIENCE + router.catalog.margin());
+    let deadline = deadline.min(Instant::now() + PATIENCE + cluster.catalog.margin());
     let nodes = Vec::from_iter(view.started());
-    let ask = |node: &NodeId| calls::ask(router, *node, Question::Waiting(name.clone()), deadline);
+    let ask = |node: &NodeId| calls::ask(cluster, *node, Question::Waiting(name.clone()), deadline);
     let replies = join_all(nodes.iter().map(ask)).await;
     for (node, reply) in nodes.into_iter().zip(replies) {
         let had_replica = record.holds(node) || record.extension.displaced.contains_key(&node);

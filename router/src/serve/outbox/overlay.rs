@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Outbox;
-use crate::{serve::dispatch, state::RouterState};
+use crate::serve::{Serving, dispatch};
 
 /// The subject of a condition or a change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -146,22 +146,23 @@ pub(super) struct Reading {
 
 /// Reads targets. The reads take the place of the operation in `request`.
 pub(super) async fn show(
-    router: &RouterState,
+    serving: &Serving,
     outbox: &Outbox,
     namespace: NamespaceId,
     request: &DataRequest,
     reads: Vec<(Target, Action)>,
     deadline: Instant,
 ) -> Result<Reading, Error> {
-    let me = router.config.me;
+    let cluster = &*serving.cluster;
+    let me = cluster.config.me;
     // An entry is deleted only after the replica has it, so the outbox is read first.
-    let store = router.strong.store().snapshot();
+    let store = cluster.strong.store().snapshot();
     let (targets, mut actions): (Vec<_>, Vec<_>) = reads.into_iter().unzip();
     actions.push(Action::get(Mark::key(namespace, me)));
     let mut local = local_read(request, Op::Batch { actions });
     local.options.namespace_id.get_or_insert(namespace);
 
-    let mut answer = dispatch::run(router, &local, deadline).await?;
+    let mut answer = dispatch::run(serving, &local, deadline).await?;
     let Outcome::Batch(batch) = &mut answer.outcome else {
         return Err(Error::Internal { node: me, why: "a batch has another answer".into() });
     };
@@ -175,7 +176,7 @@ pub(super) async fn show(
         shown.push(match outbox.rows.effects(&*store, id, target, mark).map_err(|error| error.at(me))? {
             None => Shown { value, stamp, effect: None, has_ttl: has_ttl(result) },
             Some([_, last]) if last.replaced_by > mark => {
-                let has_ended = last.ends_ms.zip(router.clock.passed_ms()).is_some_and(|(end, now)| end <= now);
+                let has_ended = last.ends_ms.zip(cluster.clock.passed_ms()).is_some_and(|(end, now)| end <= now);
                 let value = last.value.clone().filter(|_| !has_ended);
                 Shown { value, stamp, has_ttl: last.ends_ms.is_some(), effect: Some(last) }
             }
@@ -209,20 +210,24 @@ fn has_ttl(result: &ActionResult) -> bool {
 }
 
 /// Answers a read that asks for the waiting writes.
-pub(crate) async fn read(router: &RouterState, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+pub(crate) async fn read(serving: &Serving, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
     let reads = reads_of(&request.op).ok_or_else(|| Error::Unsupported {
         mode: Mode::Strong,
         why: "only single keys and elements can be read with the deferred writes".into(),
     })?;
     let name = &request.namespace;
-    let strong =
-        router.view().namespace(name).filter(|entry| entry.record.mode == Mode::Strong).map(|entry| entry.record.id);
-    let Some((outbox, id)) = router.outboxes.get(name).zip(strong) else {
-        return dispatch::run(router, &local_read(request, request.op.clone()), deadline).await;
+    let strong = serving
+        .cluster
+        .view()
+        .namespace(name)
+        .filter(|entry| entry.record.mode == Mode::Strong)
+        .map(|entry| entry.record.id);
+    let Some((outbox, id)) = serving.outboxes.get(name).zip(strong) else {
+        return dispatch::run(serving, &local_read(request, request.op.clone()), deadline).await;
     };
 
     let Reading { answer: Answer { outcome, meta }, shown } =
-        show(router, &outbox, id, request, reads.clone(), deadline).await?;
+        show(serving, &outbox, id, request, reads.clone(), deadline).await?;
     Ok(answer_with(&request.op, outcome, meta, reads.into_iter().map(|(target, _)| target).zip(shown)))
 }
 

@@ -25,10 +25,12 @@ use super::{
 };
 use crate::{
     catalog::{NamespaceRecord, NamespaceState},
-    cluster::monitor,
-    replicas::reconcile::has_current_replica,
-    serve::dispatch,
-    state::RouterState,
+    cluster::{
+        Cluster,
+        engines::{self, has_current_replica},
+        monitor,
+    },
+    serve::Serving,
 };
 
 /// The entries in one replay, and their size. Other writes of the namespace wait while it is applied.
@@ -46,19 +48,22 @@ const CATALOG_WAIT: Duration = Duration::from_secs(10);
 const PROPOSALS_KEPT: Duration = Duration::from_secs(24 * 3600);
 
 /// Drains all outboxes. Runs until the router ends.
-pub(crate) async fn run(router: &RouterState) -> Error {
+pub(crate) async fn run(serving: &Serving) -> Error {
     let mut draining = FuturesUnordered::new();
     let mut next_clean_up = Instant::now();
     loop {
-        draining
-            .extend(std::mem::take(&mut *router.outboxes.new.lock()).into_iter().map(|outbox| drain(router, outbox)));
+        draining.extend(
+            std::mem::take(&mut *serving.outboxes.new.lock())
+                .into_iter()
+                .map(|outbox| drain(&serving.cluster, outbox)),
+        );
         tokio::select! {
             biased;
-            () = router.outboxes.wake.notified() => {}
+            () = serving.outboxes.wake.notified() => {}
             Some(()) = draining.next() => {}
             () = sleep_until(next_clean_up), if !draining.is_empty() => {
                 next_clean_up = Instant::now() + PROPOSALS_KEPT / 24;
-                if let Err(error) = forget_proposals(router) {
+                if let Err(error) = forget_proposals(&serving.cluster) {
                     tracing::warn!(%error, "cannot delete the old notes of the outboxes");
                 }
             }
@@ -66,21 +71,21 @@ pub(crate) async fn run(router: &RouterState) -> Error {
     }
 }
 
-fn forget_proposals(router: &RouterState) -> Result<(), StoreError> {
+fn forget_proposals(cluster: &Cluster) -> Result<(), StoreError> {
     let mut batch = Batch::new();
-    let before_ms = router.clock.now_ms().saturating_sub(PROPOSALS_KEPT.as_millis() as u64);
-    rows::forget_proposals(&**router.strong.store(), before_ms, &mut batch)?;
+    let before_ms = cluster.clock.now_ms().saturating_sub(PROPOSALS_KEPT.as_millis() as u64);
+    rows::forget_proposals(&**cluster.strong.store(), before_ms, &mut batch)?;
     if !batch.is_empty() {
-        router.committer.submit_with(batch, drop);
+        cluster.committer.submit_with(batch, drop);
     }
     Ok(())
 }
 
-async fn drain(router: &RouterState, outbox: Arc<Outbox>) {
+async fn drain(cluster: &Cluster, outbox: Arc<Outbox>) {
     let mut progress = outbox.progress.subscribe();
     while progress.wait_for(|progress| progress.totals.waiting > 0).await.is_ok() {
         let mut drain =
-            Drain { router, outbox: &outbox, known: None, knows_rules: false, most: REPLAYED.get(), unfit: None };
+            Drain { cluster, outbox: &outbox, known: None, knows_rules: false, most: REPLAYED.get(), unfit: None };
         while outbox.totals().waiting > 0 {
             let stepped = Box::pin(drain.step()).await;
             outbox
@@ -108,7 +113,7 @@ async fn drain(router: &RouterState, outbox: Arc<Outbox>) {
 
 /// The work on one outbox, until it is empty.
 struct Drain<'a> {
-    router: &'a RouterState,
+    cluster: &'a Cluster,
     outbox: &'a Outbox,
     /// The last mark whose refusals are durable.
     known: Option<KnownMark>,
@@ -137,14 +142,14 @@ struct Place {
 
 impl Drain<'_> {
     async fn step(&mut self) -> Result<(), Error> {
-        let router = self.router;
+        let cluster = self.cluster;
         let Some(first) = self.waiting(0, 1, |_| true)?.pop() else {
-            return Err(StoreError::corrupt("an outbox lacks its entries").at(router.config.me));
+            return Err(StoreError::corrupt("an outbox lacks its entries").at(cluster.config.me));
         };
         let id = first.id();
         let Some(record) = self.record() else { return self.refuse_all(id, Refusal::Replaced).await };
         if (record.id, record.epoch) < (id.namespace, id.epoch) {
-            return Err(dispatch::changing(&self.outbox.rows.name, "this node is reading the catalog"));
+            return Err(engines::changing(&self.outbox.rows.name, "this node is reading the catalog"));
         }
 
         let place = Place { origin: id.namespace, present: record.id, era: record.era() };
@@ -179,8 +184,8 @@ impl Drain<'_> {
 
     /// Learns the permissions and quotas that have changed during the outage. Without the catalog, the known ones count, as for any write.
     async fn learn_rules(&mut self, record: &NamespaceRecord) -> Result<(), Error> {
-        let deadline = Instant::now() + CATALOG_WAIT + 4 * self.router.catalog.margin();
-        while self.router.catalog.refresh(deadline).await.is_err() && Instant::now() < deadline {
+        let deadline = Instant::now() + CATALOG_WAIT + 4 * self.cluster.catalog.margin();
+        while self.cluster.catalog.refresh(deadline).await.is_err() && Instant::now() < deadline {
             self.check_links(record)?;
             sleep(RETRY_PAUSE).await;
         }
@@ -190,15 +195,15 @@ impl Drain<'_> {
 
     /// Returns the namespace that has the name now.
     fn record(&self) -> Option<Arc<NamespaceRecord>> {
-        let record = self.router.view().namespace(&self.outbox.rows.name)?.record.clone();
+        let record = self.cluster.view().namespace(&self.outbox.rows.name)?.record.clone();
         (!matches!(record.state, NamespaceState::Deleting { .. })).then_some(record)
     }
 
     /// Spares a node that is cut off the attempts to connect.
     fn check_links(&self, record: &NamespaceRecord) -> Result<(), Error> {
-        let away = monitor::away(self.router, &self.router.view());
+        let away = monitor::away(self.cluster, &self.cluster.view());
         if 2 * record.members.iter().filter(|member| away.contains(member)).count() > record.members.len() {
-            let me = self.router.config.me;
+            let me = self.cluster.config.me;
             let reaches_other = record.members.iter().any(|member| *member != me && !away.contains(member));
             if !reaches_other {
                 return Err(Error::Unavailable { node: me, why: "it reaches no other member".into() });
@@ -209,13 +214,13 @@ impl Drain<'_> {
 
     /// Returns the mark of this node's replica. Until it covers an entry, local readers need that entry.
     fn mark_of_replica(&self, record: &NamespaceRecord) -> Result<u64, Error> {
-        let router = self.router;
-        if !dispatch::serves(router, record) || !has_current_replica(router, record) {
+        let cluster = self.cluster;
+        if !engines::serves(cluster, record) || !has_current_replica(cluster, record) {
             return Ok(u64::MAX);
         }
-        match read_record(&**router.strong.store(), record.id, &Mark::key(record.id, router.config.me)) {
+        match read_record(&**cluster.strong.store(), record.id, &Mark::key(record.id, cluster.config.me)) {
             Ok(found) => Ok(Mark::of(found.as_ref().and_then(|record| record.live()))?.number),
-            Err(ReadError::Store(error)) => Err(error.at(router.config.me)),
+            Err(ReadError::Store(error)) => Err(error.at(cluster.config.me)),
             Err(ReadError::Record(_)) => Ok(u64::MAX),
         }
     }
@@ -226,7 +231,7 @@ impl Drain<'_> {
             let mut entries = Vec::new();
             let mut bytes = 0;
             for entry in
-                self.outbox.rows.waiting(&**self.router.strong.store(), from.max(self.outbox.totals().first))?
+                self.outbox.rows.waiting(&**self.cluster.strong.store(), from.max(self.outbox.totals().first))?
             {
                 let entry = entry?;
                 bytes += entry.size();
@@ -240,7 +245,7 @@ impl Drain<'_> {
             }
             Ok(entries)
         };
-        read().map_err(|error| error.at(self.router.config.me))
+        read().map_err(|error| error.at(self.cluster.config.me))
     }
 
     async fn replay(&mut self, place: Place, mark: u64, entries: Vec<Entry>) -> Result<(), Error> {
@@ -248,7 +253,7 @@ impl Drain<'_> {
         let first = entries.first().map(|entry| entry.number);
         let bytes = entries.iter().map(Entry::size).sum();
         let writes = self.prepare(entries)?;
-        planted_bug!(self.router, ReplaysIgnoreMark, {
+        planted_bug!(self.cluster, ReplaysIgnoreMark, {
             self.send(place, mark, writes.clone(), bytes).await?;
             let again = writes.into_iter().map(|write| ReplayedWrite { attempt: None, ..write }).collect();
             return self.send(place, self.known.map_or(mark, |known| known.number), again, bytes).await;
@@ -266,12 +271,12 @@ impl Drain<'_> {
 
     /// Checks the permissions of entries again, and takes the time that they have waited off their TTLs.
     fn prepare(&self, entries: Vec<Entry>) -> Result<Vec<ReplayedWrite>, Error> {
-        let router = self.router;
+        let cluster = self.cluster;
         let mut client = None;
         let mut writes = Vec::with_capacity(entries.len());
         for mut entry in entries {
             client.take_if(|client: &mut Arc<duet_gate::ClientContext>| client.requester().who != entry.user);
-            let client = client.get_or_insert_with(|| router.gate().context(entry.requester()));
+            let client = client.get_or_insert_with(|| cluster.gate().context(entry.requester()));
             let refusal = match client.check(&self.outbox.rows.name, &entry.intent.to_op()) {
                 Ok(()) => (self.unfit == Some(entry.number)).then_some(Refusal::Quota),
                 Err(Error::Denied(_) | Error::Unauthorized { .. }) => Some(Refusal::Denied),
@@ -286,11 +291,11 @@ impl Drain<'_> {
             };
             if refusal.is_none() {
                 // An unconfirmed time must not end a value early.
-                if let Some(now_ms) = router.clock.passed_ms().filter(|_| entry.is_time_confirmed) {
+                if let Some(now_ms) = cluster.clock.passed_ms().filter(|_| entry.is_time_confirmed) {
                     let waited_ms = now_ms.saturating_sub(entry.deferred_ms);
                     entry.intent.changes.iter_mut().for_each(|change| shorten(change, waited_ms));
                 }
-                planted_bug!(router, ReplaysWithoutConditions, entry.unchanged.clear());
+                planted_bug!(cluster, ReplaysWithoutConditions, entry.unchanged.clear());
                 write.unchanged = entry.unchanged;
                 write.unchanged_or_ended = entry.unchanged_or_ended;
                 write.intent = entry.intent;
@@ -302,35 +307,35 @@ impl Drain<'_> {
 
     /// Sends a replay, and stores the refusals in the mark of its answer.
     async fn send(&mut self, place: Place, after: u64, writes: Vec<ReplayedWrite>, bytes: u64) -> Result<(), Error> {
-        let router = self.router;
-        let me = router.config.me;
+        let cluster = self.cluster;
+        let me = cluster.config.me;
         let name = &self.outbox.rows.name;
         let replay = Replay { node: me, origin: place.origin, era: place.era, after, writes };
         let mut request = DataRequest::new(name.clone(), Op::Replay(Box::new(replay)));
         request.options.namespace_id = Some(place.present);
 
         let sensors =
-            router.monitor.sensors.get().ok_or(Error::Unavailable { node: me, why: "it is starting".into() })?;
+            cluster.monitor.sensors.get().ok_or(Error::Unavailable { node: me, why: "it is starting".into() })?;
         let timeout =
-            TIMEOUT + 2 * router.catalog.margin() + TIMEOUT_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
+            TIMEOUT + 2 * cluster.catalog.margin() + TIMEOUT_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
         let Outcome::Value(found) = sensors.forward(request, timeout).await?.outcome else {
             return Err(Error::Internal { node: me, why: "a replay has another answer".into() });
         };
         // A recovery may have undone the replay since.
         if self.record().is_none_or(|record| (record.id, record.era()) != (place.present, place.era)) {
-            return Err(dispatch::changing(name, "its history has just changed"));
+            return Err(engines::changing(name, "its history has just changed"));
         }
 
         let mark = Mark::of(found.as_ref().map(|(_, value)| value))?;
         let mut refused = Vec::new();
         for (number, refusal) in mark.refused {
-            let entry = self.outbox.rows.entry(&**router.strong.store(), number).map_err(|error| error.at(me))?;
+            let entry = self.outbox.rows.entry(&**cluster.strong.store(), number).map_err(|error| error.at(me))?;
             refused.extend(entry.filter(|entry| entry.refusal.is_none()).map(|entry| (entry, Some(refusal))));
         }
-        planted_bug!(router, RefusalsForgotten, refused.clear());
+        planted_bug!(cluster, RefusalsForgotten, refused.clear());
         if !refused.is_empty() {
             self.settle(refused).await?;
-            self.outbox.sync(router).await.map_err(|error| error.at(me))?;
+            self.outbox.sync(cluster).await.map_err(|error| error.at(me))?;
         }
         self.known = Some(KnownMark { place, number: mark.number });
         Ok(())
@@ -344,14 +349,14 @@ impl Drain<'_> {
 
     /// Ends the wait of entries. Those without a refusal have run.
     async fn settle(&self, fates: Vec<(Entry, Option<Refusal>)>) -> Result<(), Error> {
-        let Drain { router, outbox, .. } = self;
-        let fault = |error: StoreError| error.at(router.config.me);
+        let Drain { cluster, outbox, .. } = self;
+        let fault = |error: StoreError| error.at(cluster.config.me);
         let _turn = outbox.turn.lock().await;
         let mut totals = outbox.totals();
         let settled = BTreeSet::from_iter(fates.iter().map(|(entry, _)| entry.number));
         let is_left =
             |entry: &Result<Entry, StoreError>| !entry.as_ref().is_ok_and(|entry| settled.contains(&entry.number));
-        let next = outbox.rows.waiting(&**router.strong.store(), totals.first).map_err(fault)?.find(is_left);
+        let next = outbox.rows.waiting(&**cluster.strong.store(), totals.first).map_err(fault)?.find(is_left);
         let next = next.transpose().map_err(fault)?;
         totals.first = next.as_ref().map_or(totals.last + 1, |entry| entry.number);
         totals.oldest_ms = next.map(|entry| entry.deferred_ms);
@@ -364,12 +369,12 @@ impl Drain<'_> {
                 None => outbox.rows.delete(&mut batch, &entry, &mut totals),
             }
         }
-        outbox.write(router, batch, totals).map_err(fault)
+        outbox.write(cluster, batch, totals).map_err(fault)
     }
 
     fn audit(&self, entry: &Entry, refusal: Option<Refusal>) {
-        if self.router.view().settings_of(entry.namespace).recorded != Recorded::Off {
-            let client = self.router.gate().context(entry.requester());
+        if self.cluster.view().settings_of(entry.namespace).recorded != Recorded::Off {
+            let client = self.cluster.gate().context(entry.requester());
             client.record_replay(&self.outbox.rows.name, &entry.intent.to_op(), refusal.map_or("ok", Refusal::code));
         }
     }

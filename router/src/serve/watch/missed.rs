@@ -21,22 +21,22 @@ impl Run<'_> {
 
         let range = &self.watch.range;
         let mut ends = self.feed.ends_after(known, range);
-        planted_bug!(self.router, EndsUnnoticed, ends = Some(Vec::new()));
+        planted_bug!(self.cluster, EndsUnnoticed, ends = Some(Vec::new()));
         let ends = ends.ok_or_else(|| self.gone())?;
 
         let id = EpochId { namespace: self.record.id, epoch: self.record.epoch };
         let watcher = Watcher { known, goal: &goal, range, bytes: self.bytes() };
-        let missed = self.router.eventual.missed(id, &self.feed, watcher, ends);
+        let missed = self.cluster.eventual.missed(id, &self.feed, watcher, ends);
         let mut next = cursor.clone();
         let mut is_bound = false;
-        let (mut updates, local, reached) = match missed.map_err(|error| error.at(self.router.config.me))? {
+        let (mut updates, local, reached) = match missed.map_err(|error| error.at(self.cluster.config.me))? {
             Missed::All(updates) => (updates, Some(end), goal),
-            Missed::Page(updates, _) if self.router.has_planted(crate::Planted::OnePageOfMissed) => {
+            Missed::Page(updates, _) if self.cluster.has_planted(crate::Planted::OnePageOfMissed) => {
                 (updates, Some(end), goal)
             }
             Missed::Page(updates, PageEnd { reached, remaining, has_inexact_end }) => {
                 remaining.iter().for_each(|(node, hlc)| note(&mut next.seen, node, hlc));
-                is_bound = has_inexact_end && !self.router.has_planted(crate::Planted::PagesPassEnds);
+                is_bound = has_inexact_end && !self.cluster.has_planted(crate::Planted::PagesPassEnds);
                 (updates, None, reached)
             }
             Missed::Later => return Err(self.unavailable("it is still fetching writes from other members")),
@@ -70,7 +70,7 @@ impl Run<'_> {
         let mut seen = known.clone();
         cursor.seen.iter().for_each(|(node, hlc)| seen.raise(*node, *hlc));
         let mut departed = Vec::from_iter(seen.seen.extract_if(.., |(node, _)| self.record.has_departed(*node)));
-        planted_bug!(self.router, AwaitsLostWrites, {
+        planted_bug!(self.cluster, AwaitsLostWrites, {
             seen.seen.append(&mut departed);
             seen.seen.sort_unstable();
         });

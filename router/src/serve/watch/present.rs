@@ -62,7 +62,7 @@ impl Run<'_> {
                 None => self.earlier_between(&cursor.place, &place, &done).await?,
             };
         }
-        planted_bug!(self.router, GapAfterSnapshot, missed.clear());
+        planted_bug!(self.cluster, GapAfterSnapshot, missed.clear());
         if let WatchPosition::Revision { revision: last, .. } = place {
             missed.retain(
                 |commit| !matches!(commit.place, WatchPosition::Revision { revision, .. } if revision > last),
@@ -130,15 +130,17 @@ impl Run<'_> {
             WatchPosition::Revision { epoch, revision } if *epoch >= id.epoch => *revision,
             _ => 0,
         };
-        let mut wait = StoreWait::new(self.router, self.record);
+        let mut wait = StoreWait::new(self.cluster, self.record);
         loop {
             let page = match op {
-                Op::Items(scan) => self.router.strong.present_items(id, scan),
-                Op::Scan { range, limit, cursor } => self.router.strong.present(id, (range, *limit, cursor.as_ref())),
+                Op::Items(scan) => self.cluster.strong.present_items(id, scan),
+                Op::Scan { range, limit, cursor } => {
+                    self.cluster.strong.present(id, (range, *limit, cursor.as_ref()))
+                }
                 _ => return Err(self.unexpected()),
             };
             // Under load, the disk is a few changes behind the feed.
-            match page.map_err(|error| error.at(self.router.config.me))? {
+            match page.map_err(|error| error.at(self.cluster.config.me))? {
                 Some(page) if page.0 >= least => return Ok(page),
                 _ if Instant::now() < deadline => wait.next().await,
                 _ => return Err(self.unavailable("its replica is being replaced")),
