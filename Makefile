@@ -14,7 +14,7 @@ endif
 export PATH := $(CACHE)/tools/bin:$(PATH)
 
 BIN := $(CARGO_TARGET_DIR)/debug
-CRATES ?= proto transport routing client cli cli-common transfer demo store typed gate recovery engine-strong engine-eventual
+CRATES ?= proto transport routing client cli command transfer demo store typed gate recovery engine-strong engine-eventual
 SEEDS ?= 200
 SIMS ?= product
 DIR ?= $(CURDIR)/.playground

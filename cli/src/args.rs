@@ -19,8 +19,8 @@ use clap::{
     Args, CommandFactory, Parser, Subcommand, ValueHint,
     builder::{PossibleValuesParser, TypedValueParser},
 };
-use duet_cli_common::args::{Escapes, Globals, Range, Reading, Writing};
 use duet_client::WatchCursor;
+use duet_command::args::{Escapes, Globals, Range, Reading, Writing};
 use duet_demo::args::{Demo, Playground};
 use duet_proto::{
     ClusterName, Mode, NamespaceName, NodeId, Retention, Role, Stamp, limits,

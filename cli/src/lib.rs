@@ -6,7 +6,7 @@
 //!                             └─▶ duet-demo       the playground and the demo
 //! ```
 //!
-//! `duet-cli-common` has the connection, the output and the exit codes of all commands. `duet-report` makes the documents
+//! `duet-command` has the connection, the output and the exit codes of all commands. `duet-report` makes the documents
 //! about the cluster's state.
 //!
 //! Scripts rely on the names of commands, the exit codes and the JSON documents, which

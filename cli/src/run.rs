@@ -7,7 +7,7 @@ use clap::{
     error::{ContextKind, ContextValue, ErrorKind},
     parser::ValueSource,
 };
-use duet_cli_common::{
+use duet_command::{
     args::Output,
     failure::{Exit, Failure},
     output::{Printer, say},
@@ -80,7 +80,7 @@ fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
 /// The message of the command.
 pub async fn simulate(client: &duet_client::Client, arguments: Vec<OsString>) -> Result<(), String> {
     let cli = Cli::try_parse_from(arguments).map_err(|error| error.to_string())?;
-    duet_cli_common::output::SILENT.set(true);
+    duet_command::output::SILENT.set(true);
     let done = commands::with_cluster(cli.command, client, &cli.globals, Printer { format: Output::Table }).await;
     match done.map_err(|failure| failure.to_string())? {
         Exit::Done => Ok(()),

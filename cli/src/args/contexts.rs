@@ -1,7 +1,7 @@
 //! The commands for contexts.
 
 use clap::Subcommand;
-use duet_cli_common::contexts::ContextName;
+use duet_command::contexts::ContextName;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Context {

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
-use duet_cli_common::{contexts::ContextName, invitation::TokenSource};
+use duet_command::{contexts::ContextName, invitation::TokenSource};
 use duet_proto::{NodeId, Role, readable::parse_lifetime};
 
 #[derive(Debug, Args)]

@@ -3,7 +3,7 @@
 use std::{ffi::OsString, time::Duration};
 
 use clap::{Args, Subcommand};
-use duet_cli_common::args::{Reading, Writing};
+use duet_command::args::{Reading, Writing};
 use duet_proto::NamespaceName;
 
 use super::{Deferring, Escapes, WithDeferred, parse_lifetime};

@@ -8,11 +8,11 @@ use std::{
     time::Duration,
 };
 
-use duet_cli_common::{
+use duet_client::Client;
+use duet_command::{
     failure::{Exit, Failure, about},
     output::{Printer, count, moment, say},
 };
-use duet_client::Client;
 use duet_proto::{
     Class,
     audit::{AuditEvent, Chain},

@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use duet_cli_common::{
+use duet_client::{Balance, Class, Client, NamespaceName, Placement, SettingsChange, Zone};
+use duet_command::{
     failure::{Exit, Failure},
     output::{Printer, say, table},
 };
-use duet_client::{Balance, Class, Client, NamespaceName, Placement, SettingsChange, Zone};
 use duet_proto::{NodeId, NodePhase};
 use duet_report::{
     balance::{is_idle, problems, progress, render, standstill},

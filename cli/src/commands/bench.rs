@@ -1,7 +1,8 @@
 //! `duet bench`: measures the throughput and latency of a namespace with a load of `duet-bench`.
 
 use duet_bench::{Duet, Glimpse, Load, LoadError, Report, RequestStats};
-use duet_cli_common::{
+use duet_client::{Client, NewNamespace};
+use duet_command::{
     args::Globals,
     connection::{connect, open},
     entries::first_key,
@@ -10,7 +11,6 @@ use duet_cli_common::{
     prompt::confirm,
     signals::Stop,
 };
-use duet_client::{Client, NewNamespace};
 use duet_proto::Error;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;

@@ -1,8 +1,8 @@
 //! `duet cas`: writes a value if the key is in the expected state.
 
 use bytes::Bytes;
-use duet_cli_common::{connection::open, entries::Row, failure::Failure, output::Printer, prompt::value};
 use duet_client::{ActionResult, Client, Consistency, KeyRange, Namespace};
+use duet_command::{connection::open, entries::Row, failure::Failure, output::Printer, prompt::value};
 use duet_proto::{Change, Expect, Mutation, Op, Outcome};
 use duet_routing::Routed;
 

@@ -1,6 +1,6 @@
 //! `duet completion`: prints a completion script for a shell.
 
-use duet_cli_common::{failure::Failure, output::Printer};
+use duet_command::{failure::Failure, output::Printer};
 
 use crate::args::command;
 

@@ -1,12 +1,12 @@
 //! `duet conflicts`: lists the writes that have lost, and puts them back.
 
-use duet_cli_common::{
+use duet_client::{Client, ClientError, Conflict, ConflictId, ConflictWrite, Error, Expect, Namespace, limits};
+use duet_command::{
     entries::Row,
     failure::Failure,
     output::{Printer, count, counted, say},
     signals::Stop,
 };
-use duet_client::{Client, ClientError, Conflict, ConflictId, ConflictWrite, Error, Expect, Namespace, limits};
 use duet_report::{
     conflict::{content, describe},
     text::{Text, escape},
@@ -41,7 +41,7 @@ pub(super) async fn run(client: &Client, args: &Conflicts, printer: Printer) -> 
             "the losing writes of {} cannot be put back afterwards",
             counted(listed.len() as u64, "conflict")
         );
-        duet_cli_common::prompt::accept(&[loss], args.yes, "Dismiss all?")?;
+        duet_command::prompt::accept(&[loss], args.yes, "Dismiss all?")?;
     }
     if args.dismiss_all || args.dismiss.is_some() {
         let chosen = args.dismiss.map(find).transpose()?.map_or(&listed[..], std::slice::from_ref);

@@ -2,7 +2,7 @@
 
 use std::path::{PathBuf, absolute};
 
-use duet_cli_common::{
+use duet_command::{
     args::Globals,
     connection::builder,
     contexts::{Context, Contexts},

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use duet_cli_common::{
+use duet_client::{Client, ClientError, Error, KeyRange, Namespace, Stamp, Submitted, limits};
+use duet_command::{
     connection::open,
     entries::{Listing, Row},
     failure::{Failure, keep_worst},
     output::{Printer, count, counted, on_terminal, say},
     prompt::{accept, confirm},
 };
-use duet_client::{Client, ClientError, Error, KeyRange, Namespace, Stamp, Submitted, limits};
 use duet_report::text::{escape, shorten};
 use duet_transfer::import::bar;
 use futures::{

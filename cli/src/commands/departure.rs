@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use duet_cli_common::{
+use duet_client::{Client, NodeId};
+use duet_command::{
     failure::Failure,
     output::{count, say},
     prompt::{accept, agree},
 };
-use duet_client::{Client, NodeId};
 use duet_proto::{NodeReport, deferred::OutboxStatus};
 use duet_report::{collect, text::some_of};
 

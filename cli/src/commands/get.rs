@@ -1,13 +1,13 @@
 //! `duet get`: reads a value of any type.
 
 use bytes::Bytes;
-use duet_cli_common::{
+use duet_client::{ActionResult, Client, ClientError, Element, Error, KeyRange, Kind, Namespace, Value};
+use duet_command::{
     entries::Row,
     failure::Failure,
     output::{Printer, moment, span},
     reading::{aged, missing, tell_age},
 };
-use duet_client::{ActionResult, Client, ClientError, Element, Error, KeyRange, Kind, Namespace, Value};
 use duet_report::text::{Text, escape};
 use serde_json::json;
 

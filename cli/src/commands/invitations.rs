@@ -6,11 +6,11 @@ use std::{
     time::Duration,
 };
 
-use duet_cli_common::{
+use duet_client::{Client, Identity};
+use duet_command::{
     failure::Failure,
     output::{Printer, counted, moment, say, span, table},
 };
-use duet_client::{Client, Identity};
 use duet_proto::{
     Admin, Grantee, Response, Role,
     enrolment::{EnrolmentAdmin, Enrolments, Fingerprint, Invitation, Invitee, KeyOwner},

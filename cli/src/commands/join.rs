@@ -2,7 +2,8 @@
 
 use std::{fs, path::Path};
 
-use duet_cli_common::{
+use duet_client::{Client, Identity, Tls};
+use duet_command::{
     args::Globals,
     contexts::{Context, ContextName, Contexts},
     failure::Failure,
@@ -10,7 +11,6 @@ use duet_cli_common::{
     invitation::{self, ClientFiles, PendingKey},
     output::{Printer, say},
 };
-use duet_client::{Client, Identity, Tls};
 use duet_proto::enrolment::Fingerprint;
 use duet_report::collect;
 use duet_routing::Routed;

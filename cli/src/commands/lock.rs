@@ -5,13 +5,13 @@ mod processes;
 
 use std::{future::pending, os::unix::process::ExitStatusExt, time::Duration};
 
-use duet_cli_common::{
+use duet_client::{Client, Lock};
+use duet_command::{
     connection::open,
     failure::{Exit, Failure},
     output::{Printer, say},
     signals::Stop,
 };
-use duet_client::{Client, Lock};
 use futures::FutureExt;
 use tokio::time::sleep;
 

@@ -1,11 +1,11 @@
-//! What a command would destroy, as sentences for [`duet_cli_common::prompt::accept`].
+//! What a command would destroy, as sentences for [`duet_command::prompt::accept`].
 
-use duet_cli_common::{
+use duet_client::{Client, Namespace};
+use duet_command::{
     entries::Listing,
     failure::Failure,
     output::{count, counted, span},
 };
-use duet_client::{Client, Namespace};
 use duet_proto::{KeyRange, Mode, NamespaceName, Retention};
 use duet_report::past;
 use duet_routing::Routed;

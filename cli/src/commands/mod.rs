@@ -36,7 +36,8 @@ mod web;
 
 use std::time::Duration;
 
-use duet_cli_common::{
+use duet_client::Client;
+use duet_command::{
     args::Globals,
     connection::connect,
     contexts,
@@ -44,7 +45,6 @@ use duet_cli_common::{
     output::{Printer, say},
     session::Session,
 };
-use duet_client::Client;
 use duet_demo::{demo, playground};
 use duet_transfer::{args::Snapshot, backup, export, import, restore, rewind, snapshot};
 

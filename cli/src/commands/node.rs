@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use duet_cli_common::{
+use duet_client::{Client, Error, NodeId, Role};
+use duet_command::{
     failure::{Exit, Failure},
     output::{Printer, counted, say, table},
     prompt::agree,
 };
-use duet_client::{Client, Error, NodeId, Role};
 use duet_proto::{Class, NodeInfo, enrolment::server_admin};
 use duet_report::{
     balance::{obstacles, standstill},

@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use duet_cli_common::{
+use duet_client::{Admin, Client, ClientError, NewNamespace, SettingsChange, SwitchInfo};
+use duet_command::{
     failure::{Exit, Failure},
     output::{Printer, label, on_terminal, say, table},
     prompt::{accept, confirm},
 };
-use duet_client::{Admin, Client, ClientError, NewNamespace, SettingsChange, SwitchInfo};
 use duet_proto::{
     KeyRange, LateState, LateWrite, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Phase, Query, Response,
     Safeguards, Topology,

@@ -1,6 +1,6 @@
 //! `duet pki`: creates a certificate authority and issues certificates.
 
-use duet_cli_common::{
+use duet_command::{
     failure::{Exit, Failure},
     output::{Printer, moment},
     pki::{self, Whom},

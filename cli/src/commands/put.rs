@@ -1,7 +1,7 @@
 //! `duet put`: writes a value.
 
-use duet_cli_common::{entries::Row, failure::Failure, output::Printer, prompt::value};
 use duet_client::{Client, Submitted};
+use duet_command::{entries::Row, failure::Failure, output::Printer, prompt::value};
 
 use super::deferred::print_ticket;
 use crate::args::Put;

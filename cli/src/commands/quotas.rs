@@ -1,10 +1,10 @@
 //! `duet ns quota`, `duet ns default-quota` and `duet ns record`.
 
-use duet_cli_common::{
+use duet_client::{Client, DefaultQuota};
+use duet_command::{
     failure::Failure,
     output::{Printer, count, size, table},
 };
-use duet_client::{Client, DefaultQuota};
 use duet_proto::{Recorded, Recording, SettingsPatch, WhenFull};
 use duet_report::status::{Quotas, used, word};
 use duet_routing::{Routed, settings};

@@ -6,12 +6,12 @@ mod names;
 
 use std::collections::BTreeSet;
 
-use duet_cli_common::{
+use duet_client::Client;
+use duet_command::{
     failure::Failure,
     output::{Printer, counted, say, table},
     prompt,
 };
-use duet_client::Client;
 use duet_proto::{Grant, Grantee, KeyRange, NamespaceName, PasswordHash, Pattern, Right, RightsChange, Ungranted};
 use duet_report::text::escape;
 use serde_json::json;

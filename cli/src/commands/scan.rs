@@ -1,12 +1,12 @@
 //! `duet scan`: lists keys and values.
 
-use duet_cli_common::{
+use duet_client::{Client, List};
+use duet_command::{
     entries::{Listing, Row, crossing},
     failure::Failure,
     output::{Printer, say},
     reading::{aged, tell_age},
 };
-use duet_client::{Client, List};
 use duet_proto::limits;
 use duet_report::text::escape;
 

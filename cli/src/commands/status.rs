@@ -1,10 +1,10 @@
 //! `duet status`: compares the reports of all nodes.
 
-use duet_cli_common::{
+use duet_client::Client;
+use duet_command::{
     failure::{Exit, Failure},
     output::{Printer, on_terminal},
 };
-use duet_client::Client;
 use duet_report::collect;
 
 use crate::args::Status;

@@ -1,7 +1,7 @@
 //! `duet timestamp`: prints numbers that are unique in the cluster and rise over time.
 
-use duet_cli_common::{failure::Failure, output::Printer};
 use duet_client::Client;
+use duet_command::{failure::Failure, output::Printer};
 use serde::Serialize;
 
 use crate::args::Timestamp;

@@ -5,14 +5,14 @@ mod document;
 use std::path::Path;
 
 use bytes::Bytes;
-use duet_cli_common::{
+use duet_client::Client;
+use duet_command::{
     connection::open,
     entries::Row,
     failure::{Exit, Failure, about},
     output::Printer,
     prompt::standard_input,
 };
-use duet_client::Client;
 use duet_proto::{ActionResult, Outcome, Stamp};
 use duet_report::text::escape;
 use duet_routing::Routed;

@@ -3,14 +3,14 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
-use duet_cli_common::{
+use duet_client::{ActionResult, Batch, Client, Element, Item, Items, Kind, Namespace, Submitted, limits};
+use duet_command::{
     entries::Row,
     failure::Failure,
     output::{Printer, say},
     prompt,
     reading::{aged, missing, tell_age},
 };
-use duet_client::{ActionResult, Batch, Client, Element, Item, Items, Kind, Namespace, Submitted, limits};
 use duet_proto::TypedAction;
 use duet_report::text::{Text, escape};
 use futures::future::try_join_all;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use duet_cli_common::{
+use duet_client::Client;
+use duet_command::{
     failure::{Exit, Failure},
     output::Printer,
 };
-use duet_client::Client;
 use duet_report::upgrade::Plan;
 use tokio::time::{Instant, sleep};
 

@@ -2,7 +2,8 @@
 
 use std::{fs, io, path::Path};
 
-use duet_cli_common::{
+use duet_client::{Cleared, Client, ElementChange, Event, KeyChange, KeyRange, WatchCursor};
+use duet_command::{
     connection::open,
     entries::Row,
     failure::{Failure, about},
@@ -10,7 +11,6 @@ use duet_cli_common::{
     output::{Printer, say},
     signals::Stop,
 };
-use duet_client::{Cleared, Client, ElementChange, Event, KeyChange, KeyRange, WatchCursor};
 use duet_report::text::{Text, escape};
 use serde::Serialize;
 

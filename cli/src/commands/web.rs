@@ -2,12 +2,12 @@
 
 use std::{io, net::Ipv4Addr, sync::Arc, time::Duration};
 
-use duet_cli_common::{
+use duet_client::{BoxFuture, Client, PasswordHash};
+use duet_command::{
     failure::Failure,
     output::{Printer, say},
     signals::Stop,
 };
-use duet_client::{BoxFuture, Client, PasswordHash};
 use duet_console::{Recorder, Session, serve};
 use duet_http::User;
 use serde_json::json;

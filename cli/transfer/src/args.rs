@@ -5,7 +5,7 @@
 use std::{ffi::OsString, num::NonZero, path::PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
-use duet_cli_common::{
+use duet_command::{
     args::{Escapes, Range},
     moment::Moment,
 };

@@ -3,14 +3,14 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use duet_cli_common::{
+use duet_client::{Client, ClientError, DefaultQuota, EachNode};
+use duet_command::{
     args::Range,
     connection::open,
     failure::{Failure, about},
     files::{NewFile, private_folder, replace},
     output::{Printer, count, say, table},
 };
-use duet_client::{Client, ClientError, DefaultQuota, EachNode};
 use duet_proto::{
     Admin, ClusterName, Error, Mode, NamedRightsTable, NamespaceInfo, NamespaceName, NamespacePolicy, NodeId, Phase,
     Response, Retention, Role, WayInBug, content,

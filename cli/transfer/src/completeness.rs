@@ -4,7 +4,7 @@
 //! An incomplete save is still written, because it may be the last one that can be had. But it replaces no complete file, and
 //! lets the command fail. With `--local`, the user accepts the gaps.
 
-use duet_cli_common::{failure::Failure, files::NewFile, output::say};
+use duet_command::{failure::Failure, files::NewFile, output::say};
 use duet_report::text::some_of;
 
 /// Returns whether an eventual write may be on none of the replicas that were read. With two copies, each write of one `missing`

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use duet_cli_common::{connection::open, failure::Failure, output::say};
 use duet_client::{Client, ClientError, Namespace, SettingsChange};
+use duet_command::{connection::open, failure::Failure, output::say};
 use duet_proto::{
     Error, Mode, NamespaceName, NodeId, Op, Outcome, Query, RightsChange, RightsTable, WayInBug, content,
 };

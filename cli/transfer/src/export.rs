@@ -10,13 +10,13 @@ use std::{
     path::Path,
 };
 
-use duet_cli_common::{
+use duet_client::{Class, Client, ClientError, KeyRange};
+use duet_command::{
     connection::open,
     failure::{Failure, about},
     files::NewFile,
     output::{Printer, counted, say, size},
 };
-use duet_client::{Class, Client, ClientError, KeyRange};
 use duet_proto::{Epoch, Error, Mode, NamespaceInfo, NamespaceName, NodeId, WayInBug};
 use duet_report::text::{harmless, some_of};
 use flate2::{Compression, write::GzEncoder};

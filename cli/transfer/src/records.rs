@@ -8,11 +8,11 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use duet_cli_common::{
+use duet_client::{ActionResult, Crossed, Element, Epoch, Item, Items, KeyRange, Namespace, limits};
+use duet_command::{
     entries::{Row, crossing},
     failure::Failure,
 };
-use duet_client::{ActionResult, Crossed, Element, Epoch, Item, Items, KeyRange, Namespace, limits};
 use duet_proto::{Action, Answer, LeaseId, Meta, Op, Outcome};
 use duet_routing::Routed;
 use serde::{Deserialize, Serialize};

@@ -2,13 +2,13 @@
 
 use std::{fs, io, path::Path, time::Duration};
 
-use duet_cli_common::{
+use duet_client::{Client, ClientError, DefaultQuota, NewNamespace};
+use duet_command::{
     entries::first_key,
     failure::{Failure, about},
     output::{Printer, count, counted, say},
     prompt::confirm,
 };
-use duet_client::{Client, ClientError, DefaultQuota, NewNamespace};
 use duet_proto::{Class, Error, NamedRightsTable, NamespaceName, NamespacePolicy, Quota, Role};
 use tokio::time::sleep;
 

@@ -1,6 +1,6 @@
 //! The context of the person who sets up a signer. That person can read the authority's key anyway.
 
-use duet_cli_common::{contexts::Contexts, failure::Failure, invitation::ClientFiles};
+use duet_command::{contexts::Contexts, failure::Failure, invitation::ClientFiles};
 use duet_proto::Role;
 use duet_transport::{
     CertificateAuthority, Identity, Principal, PrivateKey, Tls, Validity,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use duet_cli_common::invitation::TokenSource;
+use duet_command::invitation::TokenSource;
 use duet_proto::{ClusterName, Zone, check_address, limits, readable::parse_lifetime};
 
 use crate::{

@@ -6,7 +6,7 @@ use std::{
     path::absolute,
 };
 
-use duet_cli_common::failure::Failure;
+use duet_command::failure::Failure;
 use duet_proto::{NodeId, enrolment::Certified, limits};
 use duet_transport::{Identity, enrolment::Presented};
 use toml::{Table, Value};

@@ -15,7 +15,7 @@ mod start;
 
 use std::fmt::Display;
 
-use duet_cli_common::{
+use duet_command::{
     failure::Failure,
     invitation::{self, PendingKey},
     pki,

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf, absolute},
 };
 
-use duet_cli_common::{
+use duet_command::{
     failure::{Failure, about},
     files::quoted,
     invitation::PendingKey,

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use duet_cli_common::{
+use duet_command::{
     failure::{Failure, about},
     files::quoted,
 };

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Parser;
-use duet_processes::unless_stopped;
+use duet_kit::unless_stopped;
 
 use crate::{
     benchmarks::{builds, etcd, etcd_api, figures, floor, kubernetes, plot, redis, scale, switch, tenants},

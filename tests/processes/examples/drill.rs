@@ -21,7 +21,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{
+use duet_kit::{
     Cluster, Host, KUBE_TOKEN, Layout, PATIENCE, Port, go_program, installed, kube_apiserver, post, until,
 };
 use futures::{StreamExt, TryStreamExt, stream};

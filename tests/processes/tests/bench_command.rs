@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{Cluster, Layout, PATIENCE, binary};
+use duet_kit::{Cluster, Layout, PATIENCE, binary};
 use duet_proto::Role;
 use duet_transport::Validity;
 use nix::{

@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{PATIENCE, test_binary};
+use duet_kit::{PATIENCE, test_binary};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use duet_client::limits::VALUE_DEFAULT;
-use duet_processes::{Cluster, Layout, PATIENCE};
+use duet_kit::{Cluster, Layout, PATIENCE};
 
 /// In a shell script, `duet` inherits the standard input from which the loop reads its lines.
 #[test]

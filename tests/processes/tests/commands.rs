@@ -1,7 +1,7 @@
 //! Runs `duet`, and compares its output.
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::Cluster;
+use duet_kit::Cluster;
 use serde_json::Value;
 
 /// Runs a command whose arguments have no spaces. Returns its exit code, and all that it has printed.

@@ -1,7 +1,7 @@
 //! Tests conflicts and the guarantees of single requests through the command line.
 
 use anyhow::{Result, ensure};
-use duet_processes::{Cluster, Layout, contest, until};
+use duet_kit::{Cluster, Layout, contest, until};
 use tokio::runtime::Runtime;
 
 use crate::commands::{expect, refuse, run, succeed};

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use duet_processes::{Cluster, Layout, Port, binary, contest, installed, node_script, root};
+use duet_kit::{Cluster, Layout, Port, binary, contest, installed, node_script, root};
 
 #[test]
 #[ignore = "make test-all: needs other programs"]

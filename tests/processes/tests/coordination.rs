@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use duet_processes::{Cluster, Layout, PATIENCE};
+use duet_kit::{Cluster, Layout, PATIENCE};
 use duet_proto::{Action, Error, LeaseChange, LeaseId, Lifetime, Mode, Op};
 use duet_routing::Routed;
 use nix::{

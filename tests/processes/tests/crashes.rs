@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use duet_client::{Client, Namespace, NewNamespace};
-use duet_processes::{Cluster, Layout, Ledger, PATIENCE, Writers, converged, leader, retry_until_answered};
+use duet_kit::{Cluster, Layout, Ledger, PATIENCE, Writers, converged, leader, retry_until_answered};
 use duet_proto::{Consistency, DataRequest, Epoch, Error, NamespaceName, Op, Outcome, Request, Response};
 use nix::sys::signal::Signal;
 use rand::Rng;

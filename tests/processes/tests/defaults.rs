@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::MetadataExt};
 
 use anyhow::{Result, ensure};
-use duet_processes::{Cluster, Layout};
+use duet_kit::{Cluster, Layout};
 use serde_json::json;
 
 use crate::commands::{document, expect, refuse, succeed};

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{Cluster, Layout, Relays, binary, root, until};
+use duet_kit::{Cluster, Layout, Relays, binary, root, until};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,

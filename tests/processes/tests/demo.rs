@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::binary;
+use duet_kit::binary;
 
 #[test]
 fn the_demo_keeps_its_promises() -> Result<()> {

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use duet_client::Client;
-use duet_processes::{Cluster, Layout, PATIENCE, binary};
+use duet_kit::{Cluster, Layout, PATIENCE, binary};
 use duet_proto::Role;
 use serde_json::Value;
 

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use duet_client::{Client, ClientError, Namespace, NewNamespace};
-use duet_processes::{Cluster, Direct, Disk, Layout, Ledger, PATIENCE, Writers, converged, leader};
+use duet_kit::{Cluster, Direct, Disk, Layout, Ledger, PATIENCE, Writers, converged, leader};
 use duet_proto::{Consistency, Error};
 use rand::{RngCore, SeedableRng};
 use rand_chacha::ChaCha8Rng;

@@ -83,7 +83,7 @@ fn fault(link: &str, page: &Path, pages: &BTreeMap<PathBuf, Page>) -> Option<Str
 
 #[test]
 fn every_link_leads_somewhere() {
-    let root = duet_processes::root().canonicalize().unwrap();
+    let root = duet_kit::root().canonicalize().unwrap();
     let files = markdown_files(&root);
     let pages: BTreeMap<PathBuf, Page> =
         files.into_iter().map(|file| (file.clone(), Page::parse(&fs::read_to_string(&file).unwrap()))).collect();

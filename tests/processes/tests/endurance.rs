@@ -3,7 +3,7 @@
 use std::{fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::test_binary;
+use duet_kit::test_binary;
 use serde_json::Value;
 use tempfile::TempDir;
 

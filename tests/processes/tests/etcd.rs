@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use duet_etcd::wire::etcdserverpb::{RangeRequest, RangeResponse, kv_client::KvClient, range_request::SortOrder};
-use duet_processes::{Cluster, Host, Layout, Port, post, until};
+use duet_kit::{Cluster, Host, Layout, Port, post, until};
 use duet_proto::{ClusterName, NodeId, limits};
 use duet_transport::{CertificateAuthority, Identity, Validity};
 use serde_json::{Value, json};

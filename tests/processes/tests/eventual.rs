@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use duet_client::{Class, Client, Namespace, NewNamespace};
 use duet_engine_eventual::{Config, Replica};
-use duet_processes::{
+use duet_kit::{
     Cluster, Layout, Ledger, LocalWriters, PATIENCE, Relays, Writers, retry_until_answered, settled, shown, status_of,
 };
 use duet_proto::{Boot, Consistency, Epoch, Error, NamespaceId, NodeId, Role, Stamp};
@@ -97,7 +97,7 @@ async fn both_sides_of_a_partition() -> Result<()> {
 
 /// A node that is cut off must report the lost quorum of a strong namespace, and serve an eventual
 /// one.
-async fn without_a_quorum(direct: &mut duet_processes::Direct) -> Result<()> {
+async fn without_a_quorum(direct: &mut duet_kit::Direct) -> Result<()> {
     let deadline = Instant::now() + PATIENCE;
     while !matches!(direct.get(ORDERS, "fixed", Consistency::Linearizable).await?, Err(Error::NoQuorum { .. })) {
         ensure!(Instant::now() < deadline, "the node that is cut off does not report the lost quorum");

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use duet_processes::{Cluster, Layout, binary, until};
+use duet_kit::{Cluster, Layout, binary, until};
 
 use crate::commands::{expect, refuse, succeed};
 

@@ -15,7 +15,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use duet_client::{NewNamespace, Retention};
-use duet_processes::{Cluster, Host, Layout, PATIENCE, Port, etcd_program, go_program, tools};
+use duet_kit::{Cluster, Host, Layout, PATIENCE, Port, etcd_program, go_program, tools};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::{task::spawn_blocking, time::sleep};
 

@@ -1,7 +1,7 @@
 //! The commands tell that late writes are missing, although the node that has them does not know of the switch.
 
 use anyhow::{Result, ensure};
-use duet_processes::{Cluster, Relays, until, until_some};
+use duet_kit::{Cluster, Relays, until, until_some};
 use duet_proto::Role;
 
 use crate::commands::{document, refuse, run, succeed};

@@ -8,7 +8,7 @@ use std::{
     process::{Command, Output},
 };
 
-use duet_processes::installed;
+use duet_kit::installed;
 use nix::pty::openpty;
 
 fn packaging(file: &str) -> PathBuf {
@@ -16,7 +16,7 @@ fn packaging(file: &str) -> PathBuf {
 }
 
 fn repository(file: &str) -> PathBuf {
-    duet_processes::root().join(file)
+    duet_kit::root().join(file)
 }
 
 /// A machine that has `tools` and nothing else.

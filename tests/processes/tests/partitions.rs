@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use duet_client::{Client, Mode, Namespace, NewNamespace};
-use duet_processes::{Cluster, Direct, Ledger, Link, PATIENCE, Relays, SwitchInProgress, Writers, converged, leader};
+use duet_kit::{Cluster, Direct, Ledger, Link, PATIENCE, Relays, SwitchInProgress, Writers, converged, leader};
 use duet_proto::{Consistency, Error};
 
 /// The namespace of every test here.

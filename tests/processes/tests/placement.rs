@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use duet_client::{Balance, Client, Mode, NewNamespace, NodeShare};
-use duet_processes::{Cluster, Ledger, Link, PATIENCE, Writers, retry_until_answered};
+use duet_kit::{Cluster, Ledger, Link, PATIENCE, Writers, retry_until_answered};
 
 /// The namespaces, of which four fifths are strong. Their leaders can spread evenly over four and over five nodes.
 const NAMESPACES: usize = 25;

@@ -1,7 +1,7 @@
 //! A program for the last release of the client library works with this build.
 
 use anyhow::{Result, ensure};
-use duet_processes::{Cluster, Layout, test_binary};
+use duet_kit::{Cluster, Layout, test_binary};
 
 #[test]
 fn the_program_for_the_last_release_of_the_client_library_runs() -> Result<()> {

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use duet_processes::{Cluster, Layout, binary};
+use duet_kit::{Cluster, Layout, binary};
 
 use crate::commands::{document, expect, refuse, succeed};
 

@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use duet_client::NewNamespace;
-use duet_processes::{Cluster, Direct, Layout, Ledger, PATIENCE, binary, leader};
+use duet_kit::{Cluster, Direct, Layout, Ledger, PATIENCE, binary, leader};
 use duet_proto::{
     Admin, ClusterName, Consistency, DataRequest, Epoch, Error, KeyRange, Mutation, NamespaceName, NodeId, Op,
     Request, Resource, Response, Role, ScanLimit, limits, wire,

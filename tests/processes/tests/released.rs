@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{Cluster, Layout, PATIENCE, Port, get, post, until};
+use duet_kit::{Cluster, Layout, PATIENCE, Port, get, post, until};
 use duet_proto::{ClusterName, Role};
 use serde_json::Value;
 
@@ -305,7 +305,7 @@ fn open(release: &Path) -> Result<()> {
 
 /// Runs a check for a release, and for each later one.
 fn for_releases_since(first: &str, check: impl Fn(&Path) -> Result<()>) -> Result<()> {
-    let folder = duet_processes::root().join("tests/released");
+    let folder = duet_kit::root().join("tests/released");
     let folders = fs::read_dir(&folder)?.filter(|entry| entry.as_ref().is_ok_and(|entry| entry.path().is_dir()));
     ensure!(folders.count() == RELEASES.len() && RELEASES.contains(&first), "RELEASES does not list each release");
     let mut releases = RELEASES.iter().map(|commit| folder.join(commit)).filter(|release| is_since(release, first));

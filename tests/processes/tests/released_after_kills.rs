@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{Cluster, Layout, binary, root, until};
+use duet_kit::{Cluster, Layout, binary, root, until};
 use duet_proto::{ClusterName, Level};
 
 use crate::commands::{document, refuse, run, succeed};

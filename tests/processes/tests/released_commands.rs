@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{Cluster, Layout, Port, binary, contest, until, until_some};
+use duet_kit::{Cluster, Layout, Port, binary, contest, until, until_some};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,

@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::MetadataExt};
 
 use anyhow::{Result, ensure};
-use duet_processes::{Cluster, Layout, Relays, until};
+use duet_kit::{Cluster, Layout, Relays, until};
 use serde_json::{Value, json};
 
 use crate::commands::{document, refuse, run, succeed};

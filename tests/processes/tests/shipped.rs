@@ -3,7 +3,7 @@
 use std::{env, fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{Link, binary, root, tools};
+use duet_kit::{Link, binary, root, tools};
 use serde_json::{Value, json};
 
 /// Python with the libraries of `tools/test-tools.txt`.

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use duet_client::{Client, Mode, Namespace, NewNamespace};
-use duet_processes::{
+use duet_kit::{
     Cluster, Layout, Ledger, LocalWriters, PATIENCE, Relays, SwitchInProgress, Writers, agreed, leader,
     retry_until_answered, settled,
 };

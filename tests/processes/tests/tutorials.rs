@@ -3,7 +3,7 @@
 use std::{env, fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{Port, binary, root};
+use duet_kit::{Port, binary, root};
 use tempfile::TempDir;
 
 /// The ports on the page. Each test replaces them by its own.

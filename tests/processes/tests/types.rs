@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use duet_client::{KeyRange, Namespace};
-use duet_processes::{Cluster, Layout, until};
+use duet_kit::{Cluster, Layout, until};
 use futures::TryStreamExt;
 use tokio::runtime::Runtime;
 

@@ -8,7 +8,7 @@ use std::{path::PathBuf, process::Stdio, time::Instant};
 
 use anyhow::{Context, Result, ensure};
 use duet_client::{Level, Mode, NewNamespace};
-use duet_processes::{Cluster, Layout, Ledger, PATIENCE, Port, Writers, retry_until_answered};
+use duet_kit::{Cluster, Layout, Ledger, PATIENCE, Port, Writers, retry_until_answered};
 use tokio::time::{Duration, sleep};
 
 use crate::etcd::{FUTURE, transaction_with_a_future_read};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use duet_cli_common::failure::Failure;
 use duet_client::{Element, Map, Namespace};
+use duet_command::failure::Failure;
 use duet_report::text::escape;
 
 use super::detail;

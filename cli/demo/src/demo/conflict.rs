@@ -1,8 +1,8 @@
 //! A write that has lost in the partition, and is put back.
 
 use bytes::Bytes;
-use duet_cli_common::failure::Failure;
 use duet_client::{KeyRange, Namespace};
+use duet_command::failure::Failure;
 use duet_report::{conflict::describe, text::escape};
 
 use super::{PATIENCE, detail, eventual::Ledger};

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use duet_cli_common::{args::Globals, connection::builder, failure::Failure, output::count};
 use duet_client::{Client, Namespace, NewNamespace};
+use duet_command::{args::Globals, connection::builder, failure::Failure, output::count};
 use duet_proto::{KeyRange, NodeId, Stamp};
 use duet_report::{collect, status::NamespaceRow};
 use futures::{StreamExt, TryStreamExt, stream};

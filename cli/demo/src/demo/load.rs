@@ -10,8 +10,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_cli_common::failure::Failure;
 use duet_client::{ClientError, Namespace};
+use duet_command::failure::Failure;
 use duet_proto::{Class, KeyRange};
 use futures::TryStreamExt;
 use parking_lot::{Mutex, MutexGuard};

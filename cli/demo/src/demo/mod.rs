@@ -30,13 +30,13 @@ use std::{
     time::Duration,
 };
 
-use duet_cli_common::{
+use duet_client::{Client, NewNamespace};
+use duet_command::{
     args::Globals,
     connection::connect,
     failure::{Exit, Failure, about},
     output::table,
 };
-use duet_client::{Client, NewNamespace};
 use duet_proto::Mode;
 use tokio::time::Instant;
 

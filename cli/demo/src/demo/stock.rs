@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use duet_cli_common::failure::Failure;
 use duet_client::{
     Check, Client, ClientError, Element, Error, Namespace, NewNamespace, NodeId, Refusal, SettingsChange, Submitted,
 };
+use duet_command::failure::Failure;
 use duet_report::collect;
 use tokio::time::{Instant, sleep};
 

@@ -8,8 +8,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_cli_common::{failure::Failure, output::count};
 use duet_client::{Client, Namespace, NewNamespace};
+use duet_command::{failure::Failure, output::count};
 use duet_proto::{Class, GroupRole, NamespaceName, NodeId};
 use duet_report::collect;
 use duet_transfer::{

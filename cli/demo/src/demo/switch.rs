@@ -3,8 +3,8 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use duet_cli_common::{args::Globals, failure::Failure, output::count};
 use duet_client::{Client, Namespace};
+use duet_command::{args::Globals, failure::Failure, output::count};
 use duet_proto::{Mode, NamespaceName, NodeId};
 use duet_report::collect;
 use futures::future::try_join_all;

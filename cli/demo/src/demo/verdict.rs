@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use duet_cli_common::{
+use duet_client::Client;
+use duet_command::{
     failure::Failure,
     output::{count, table},
 };
-use duet_client::Client;
 use duet_report::{collect, status::Report};
 use tokio::time::{Instant, sleep};
 

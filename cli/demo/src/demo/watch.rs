@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use duet_cli_common::failure::Failure;
 use duet_client::Client;
+use duet_command::failure::Failure;
 use duet_proto::{LateState, Mode, NodeId, Phase, SwitchInfo, SwitchStep};
 use tokio::time::{Instant, sleep, sleep_until};
 

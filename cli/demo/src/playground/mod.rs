@@ -30,12 +30,12 @@ use std::{
     time::Duration,
 };
 
-use duet_cli_common::{
+use duet_client::{Client, ClientError, Error, NewNamespace, Retention, Tls};
+use duet_command::{
     failure::{Failure, about},
     files::{quoted, replace},
     pki,
 };
-use duet_client::{Client, ClientError, Error, NewNamespace, Retention, Tls};
 use duet_proto::{ClusterName, NodeId, Role};
 pub(crate) use duet_transport::relay::Links;
 use nix::{

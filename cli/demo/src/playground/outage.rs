@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
-use duet_cli_common::{
+use duet_command::{
     failure::Failure,
     files::{quoted, replace},
     output::{Printer, say},

@@ -2,7 +2,7 @@
 
 use std::{io, thread};
 
-use duet_cli_common::{
+use duet_command::{
     contexts::{Context, Contexts},
     failure::{Exit, Failure},
     files::quoted,

@@ -1,8 +1,8 @@
 //! A deferred write as a line and as JSON. Its conditions and changes use the words of `duet txn`.
 
 use bytes::Bytes;
-use duet_cli_common::output::{moment, span};
 use duet_client::DeferredWrite;
+use duet_command::output::{moment, span};
 use duet_proto::{Action, Check, Comparison, Condition, Element, Expect, Kind, Lifetime, Test, TypedAction};
 use duet_report::text::{Text, shorten};
 use serde_json::{Value, json};

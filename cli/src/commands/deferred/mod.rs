@@ -4,13 +4,13 @@ mod document;
 
 use std::collections::BTreeMap;
 
-use duet_cli_common::{
+use duet_client::{Batch, Client, ClientError, DeferredWrite, Error, Namespace, NodeId, Stamp, Submitted, Ticket};
+use duet_command::{
     args::Reading,
     failure::{Exit, Failure},
     output::{Printer, counted, say},
     prompt::confirm,
 };
-use duet_client::{Batch, Client, ClientError, DeferredWrite, Error, Namespace, NodeId, Stamp, Submitted, Ticket};
 use duet_proto::NamespaceName;
 use duet_report::past::nodes;
 use serde_json::{Value, json};

@@ -26,7 +26,7 @@ use std::{
     ffi::OsString, fs::File, io, os::unix::process::ExitStatusExt, path::PathBuf, process::ExitStatus, time::Duration,
 };
 
-use duet_cli_common::{
+use duet_command::{
     failure::{Exit, Failure},
     output::Printer,
 };

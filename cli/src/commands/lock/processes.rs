@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use duet_cli_common::failure::Failure;
+use duet_command::failure::Failure;
 use nix::{
     errno::Errno,
     sys::{

@@ -3,11 +3,11 @@
 use std::{collections::BTreeMap, path::Path};
 
 use bytes::Bytes;
-use duet_cli_common::{
+use duet_client::Client;
+use duet_command::{
     failure::Failure,
     output::{Printer, counted, say},
 };
-use duet_client::Client;
 use duet_proto::row::is_bookkeeping;
 use duet_snapshot::Frame;
 use duet_transfer::snapshot::{Input, Source, Sources, records};

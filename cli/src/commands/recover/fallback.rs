@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use duet_cli_common::failure::Failure;
 use duet_client::{Client, ClientError};
+use duet_command::failure::Failure;
 use duet_proto::{
     Error, Hlc, Mode, NamespaceId, NodeId, Record,
     recovery::{Replica, SurveyedNamespace},

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use duet_cli_common::output::{count, moment, table};
+use duet_command::output::{count, moment, table};
 use duet_proto::{
     Mode, NamespaceId, NamespaceName, NodeId, Phase, origin,
     recovery::{Generation, Replica, SurveyedNamespace},

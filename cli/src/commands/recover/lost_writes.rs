@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use duet_cli_common::output::moment;
+use duet_command::output::moment;
 use duet_proto::{
     Element, NamespaceName, Record,
     receipt::{self, Receipt, Reversal},

@@ -11,12 +11,12 @@ use std::{
     time::Duration,
 };
 
-use duet_cli_common::{
+use duet_client::{Client, ClientError};
+use duet_command::{
     failure::{Exit, Failure},
     output::{Printer, say},
     prompt::agree,
 };
-use duet_client::{Client, ClientError};
 use duet_proto::{
     Admin, Class, Error, NodeId, Query, Response, WayInBug,
     recovery::{Copies, Generation, RecoveryRequest},

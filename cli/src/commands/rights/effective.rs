@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use duet_cli_common::{
+use duet_client::Client;
+use duet_command::{
     failure::Failure,
     output::{Printer, say, table},
 };
-use duet_client::Client;
 use duet_proto::{Grant, KeyRange, NamedRightsTable, NamespaceName, Pattern, Right, RightsTable, User};
 use duet_report::text::escape;
 use serde_json::json;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use duet_cli_common::{
+use duet_client::{Client, User};
+use duet_command::{
     failure::Failure,
     output::{Printer, label, table},
 };
-use duet_client::{Client, User};
 use duet_proto::{Grant, Grantee, KeyRange, NamedRightsTable, NamespaceName, Pattern, Right, RightsTable, Role};
 use duet_report::{status::word, text::Text};
 use serde::Serialize;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use duet_cli_common::{
+use duet_client::Client;
+use duet_command::{
     failure::Failure,
     output::{Printer, table},
 };
-use duet_client::Client;
 use duet_proto::{Grantee, NamedRightsTable, NamespaceName};
 use serde_json::json;
 

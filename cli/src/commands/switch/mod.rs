@@ -10,12 +10,12 @@ mod watch;
 
 use std::time::{Duration, Instant};
 
-use duet_cli_common::{
+use duet_client::{Client, ClientError, SwitchInfo};
+use duet_command::{
     failure::{Exit, Failure},
     output::{Printer, count, say},
     prompt::{accept, confirm},
 };
-use duet_client::{Client, ClientError, SwitchInfo};
 use duet_proto::{Class, Error, Mode, NamespaceName, NodeId, Phase};
 use duet_report::{collect, past};
 use serde_json::json;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use duet_cli_common::{
+use duet_client::{Client, SwitchInfo};
+use duet_command::{
     failure::{Exit, Failure},
     output::{Printer, count, label, span, table},
 };
-use duet_client::{Client, SwitchInfo};
 use duet_proto::{Mode, NodeId, SwitchStep};
 use duet_report::past::{Base, Owed, Past, explain, nodes};
 use serde::Serialize;

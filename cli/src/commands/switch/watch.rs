@@ -8,11 +8,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use duet_cli_common::{
+use duet_client::{Client, ClientError, SwitchInfo};
+use duet_command::{
     failure::{Exit, Failure},
     output::say,
 };
-use duet_client::{Client, ClientError, SwitchInfo};
 use duet_proto::{Class, Error, Mode, NamespaceName, NodeId, SwitchProgress, SwitchStep};
 use duet_report::{
     past::{explain, nodes},

@@ -1,6 +1,6 @@
 //! The columns of both tables: the text and the colour of each cell.
 
-use duet_cli_common::output::{count, size, span};
+use duet_command::output::{count, size, span};
 use duet_proto::{Phase, QuorumHealth};
 use duet_report::status::word;
 use ratatui::style::{Color, Modifier, Style};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use duet_cli_common::output::label;
+use duet_command::output::label;
 use ratatui::{
     Frame,
     layout::{Alignment, Constraint, Rect},

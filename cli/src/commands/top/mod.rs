@@ -22,11 +22,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use duet_cli_common::{
+use duet_client::Client;
+use duet_command::{
     failure::{Exit, Failure},
     output::Printer,
 };
-use duet_client::Client;
 use duet_report::{collect, copies, slow};
 use ratatui::{
     Terminal,

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use duet_cli_common::{failure::Failure, output::count};
 use duet_client::Client;
+use duet_command::{failure::Failure, output::count};
 use duet_proto::{Amount, NamespaceInfo, NodeId};
 use futures::future::join_all;
 

@@ -8,11 +8,11 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use duet_cli_common::{
+use duet_client::{Client, ClientError, Items, Namespace, NamespaceInfo, Scan};
+use duet_command::{
     failure::{Exit, Failure},
     output::{count, label},
 };
-use duet_client::{Client, ClientError, Items, Namespace, NamespaceInfo, Scan};
 use duet_proto::{KeyRange, NodeId, Stamp, limits};
 use duet_report::text::{Text, escape};
 use duet_transfer::records::Name;

@@ -1,7 +1,7 @@
 //! Finds the keys that have values of two types. They arise if two sides of a partition choose different types.
 
-use duet_cli_common::{failure::Failure, output::counted};
 use duet_client::Namespace;
+use duet_command::{failure::Failure, output::counted};
 use duet_proto::{Element, Item, KeyRange};
 use duet_report::text::{Text, escape};
 use serde::Serialize;

@@ -14,11 +14,11 @@ use std::{
 };
 
 pub(crate) use deep::Deep;
-use duet_cli_common::{
+use duet_client::Client;
+use duet_command::{
     failure::{Exit, Failure},
     output::{Printer, count, label, table},
 };
-use duet_client::Client;
 use duet_proto::{Digest, Epoch, Hlc, Mode, NamespaceName, NamespaceStatus, NodeId, NodeStatus};
 use duet_report::{collect::answers, past::nodes, status::word};
 use serde::Serialize;

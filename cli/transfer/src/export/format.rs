@@ -8,8 +8,8 @@ use std::{
 };
 
 use csv_core::QuoteStyle;
-use duet_cli_common::failure::Failure;
 use duet_client::Element;
+use duet_command::failure::Failure;
 use duet_report::text::{escape, shorten};
 use flate2::read::GzDecoder;
 use serde::de::IgnoredAny;

@@ -5,8 +5,8 @@ use std::{
     io::{self, BufRead, Read, Seek},
 };
 
-use duet_cli_common::failure::Failure;
 use duet_client::Element;
+use duet_command::failure::Failure;
 use duet_report::text::{Text, unescape};
 
 use super::format::TSV_HEADING;

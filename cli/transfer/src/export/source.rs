@@ -5,11 +5,11 @@
 //! | strong | a state that one member holds | only nodes of 0.4.0 answer, it has no history, and it changes meanwhile |
 //! | eventual | with a quorum | too many replicas are missing |
 
-use duet_cli_common::{
+use duet_client::{Client, ClientError, Error, KeyRange, Namespace, ScanLimit};
+use duet_command::{
     connection::open,
     failure::{Exit, Failure},
 };
-use duet_client::{Client, ClientError, Error, KeyRange, Namespace, ScanLimit};
 use duet_proto::{Freshness, Mode, NamespaceInfo, NodeId, Op, Outcome};
 use duet_routing::Routed;
 

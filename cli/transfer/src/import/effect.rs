@@ -7,8 +7,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_cli_common::entries::Listing;
 use duet_client::{ActionResult, ClientError, Namespace};
+use duet_command::entries::Listing;
 use duet_proto::{Action, Element, Error, Expiry, KeyRange, Kind, Op, Outcome, TypedAction, number};
 use duet_routing::Routed;
 use tokio::sync::OnceCell;

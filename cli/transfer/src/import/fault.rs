@@ -2,7 +2,7 @@
 
 use std::{io, path::Path};
 
-use duet_cli_common::{failure::Failure, files::quoted};
+use duet_command::{failure::Failure, files::quoted};
 use duet_proto::NamespaceName;
 use duet_report::text::shorten;
 

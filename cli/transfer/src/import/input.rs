@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_cli_common::{
+use duet_command::{
     failure::{Failure, about},
     output::size,
 };

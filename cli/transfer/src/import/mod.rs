@@ -35,14 +35,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_cli_common::{
+use duet_client::Client;
+use duet_command::{
     connection::open,
     failure::Failure,
     is_simulated,
     output::{Printer, count, counted, say, size},
     session::place,
 };
-use duet_client::Client;
 use duet_proto::{Action, LeaseChange, Mutation, NamespaceName, Op, limits};
 use duet_report::text::{Named, some_of};
 use duet_routing::Routed;

@@ -1,7 +1,7 @@
 //! The question before an import replaces values: those of the namespace, or those of earlier records in the file.
 
-use duet_cli_common::{failure::Failure, output::counted, prompt::accept};
 use duet_client::Namespace;
+use duet_command::{failure::Failure, output::counted, prompt::accept};
 use duet_report::text::Named;
 use futures::{StreamExt, TryStreamExt, stream};
 

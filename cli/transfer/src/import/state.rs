@@ -2,7 +2,7 @@
 
 use std::{fs, io, path::Path};
 
-use duet_cli_common::{
+use duet_command::{
     failure::{Failure, about},
     files::replace,
 };

@@ -7,7 +7,7 @@
 use std::io::BufRead;
 
 use bytes::Bytes;
-use duet_cli_common::output::size;
+use duet_command::output::size;
 use duet_report::text::{shorten, unescape};
 
 use super::{

@@ -6,11 +6,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_cli_common::{
+use duet_client::{ClientError, Namespace};
+use duet_command::{
     failure::{Failure, about, keep_worst},
     output::{count, counted, say},
 };
-use duet_client::{ClientError, Namespace};
 use duet_proto::{
     Action, Element, Error, Kind, LeaseChange, LeaseId, Lifetime, Op, QuotaLimit, TypedAction, limits, number,
 };
@@ -178,7 +178,7 @@ impl<'a> Writer<'a> {
         let mut saved = started;
         let mut early = 0;
         let mut interrupted = std::pin::pin!(async {
-            if duet_cli_common::is_simulated() { std::future::pending().await } else { tokio::signal::ctrl_c().await }
+            if duet_command::is_simulated() { std::future::pending().await } else { tokio::signal::ctrl_c().await }
         });
         while end.is_none() || !flying.is_empty() {
             // A record whose key is in flight waits until it is not.

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use duet_cli_common::failure::Failure;
 use duet_client::{ActionResult, Items, KeyRange, Namespace, limits};
+use duet_command::failure::Failure;
 
 use super::change::{Change, Version};
 use crate::records::Name;

@@ -55,7 +55,7 @@ pub(super) struct Draft(BufWriter<File>);
 
 impl Draft {
     pub(super) fn beside(path: &Path) -> io::Result<Draft> {
-        duet_cli_common::files::private_folder(folder_of(path))?;
+        duet_command::files::private_folder(folder_of(path))?;
         Ok(Draft(BufWriter::new(tempfile::tempfile_in(folder_of(path))?)))
     }
 

@@ -22,14 +22,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_cli_common::{
+use duet_client::{Class, Client, KeyRange, Namespace};
+use duet_command::{
     connection::open,
     failure::{Exit, Failure, about},
     files::quoted,
     moment::now_ms,
     output::{Printer, counted, say},
 };
-use duet_client::{Class, Client, KeyRange, Namespace};
 use duet_proto::{NamespaceId, Topology, readable::moment};
 use duet_report::text::escape;
 use duet_routing::Routed;

@@ -1,6 +1,6 @@
 //! What a rewind tells its user.
 
-use duet_cli_common::{entries::Row, output::say};
+use duet_command::{entries::Row, output::say};
 use duet_proto::{NamespaceName, readable::count};
 use duet_report::text::escape;
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use duet_cli_common::{
+use duet_command::{
     failure::{Failure, about},
     files::{INCOMPLETE, NewFile, PARTIAL, private_folder},
     output::{moment, say},

@@ -9,11 +9,11 @@ mod sources;
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
-use duet_cli_common::{
+use duet_client::{Admin, Client, ClientError};
+use duet_command::{
     failure::Failure,
     output::{Printer, count, counted, moment, say, size, table},
 };
-use duet_client::{Admin, Client, ClientError};
 use duet_proto::{
     ClusterName, Epoch, Mode, NamespaceName, NodeId, Response,
     snapshot::{Contents, Header, SavedNamespace, SnapshotAnswer, SnapshotRequest},

@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duet_cli_common::{
+use duet_client::{Admin, Class, Client, ClientError};
+use duet_command::{
     failure::Failure,
     output::{Printer, say},
 };
-use duet_client::{Admin, Class, Client, ClientError};
 use duet_proto::{
     Error, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Query, RightsTable, content,
     enrolment::EnrolmentAdmin,

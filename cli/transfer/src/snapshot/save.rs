@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, fs::File, io::BufWriter, time::Duration};
 
-use duet_cli_common::{
+use duet_client::{Client, ClientError};
+use duet_command::{
     failure::{Exit, Failure},
     output::{Printer, say},
 };
-use duet_client::{Client, ClientError};
 use duet_proto::{
     Epoch, Error, NamespaceInfo, NodeId, Phase,
     snapshot::{SavedNamespace, SnapshotRequest},

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use duet_cli_common::failure::Failure;
 use duet_client::{Admin, Client, ClientError};
+use duet_command::failure::Failure;
 use duet_proto::{
     Record,
     snapshot::{Capture, Row, SnapshotAnswer, SnapshotRequest},

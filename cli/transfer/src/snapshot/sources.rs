@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duet_cli_common::output::say;
 use duet_client::{Client, ClientError};
+use duet_command::output::say;
 use duet_proto::{
     Admin, Mode, NamespaceInfo, NodeId, Phase, Token, WayInBug,
     snapshot::{Capture, Header, SavedNamespace, SnapshotAnswer, SnapshotRequest, Supplement},

@@ -9,7 +9,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use duet_bench::{Failure, Target, Workload};
 use duet_client::NewNamespace;
-use duet_processes::{Host, Layout, Port};
+use duet_kit::{Host, Layout, Port};
 use hyper::Request;
 
 use crate::comparison::{Bound, Case, Etcd, Figure, Http, Nodes, Of, Options, Samples, System};

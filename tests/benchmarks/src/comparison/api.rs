@@ -85,7 +85,7 @@ impl Connection {
 
     /// Waits until the member answers a linearizable read.
     async fn wait_ready(&self) -> Result<()> {
-        let until = Instant::now() + duet_processes::PATIENCE;
+        let until = Instant::now() + duet_kit::PATIENCE;
         while let Err(status) = self.kv().range(RangeRequest { key: WATCHED.into(), ..RangeRequest::default() }).await
         {
             ensure!(Instant::now() < until, "a member does not serve etcd clients: {status}");

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use duet_client::{Admin, Builder, Client, NewNamespace, Retention, Role};
-use duet_processes::{Cluster, Host, Layout, PATIENCE, Port, binary};
+use duet_kit::{Cluster, Host, Layout, PATIENCE, Port, binary};
 use duet_proto::ClusterName;
 use std::path::PathBuf;
 

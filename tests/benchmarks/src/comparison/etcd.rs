@@ -5,7 +5,7 @@ use std::{env, ffi::OsString, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use duet_etcd::wire::etcdserverpb::{StatusRequest, StatusResponse, maintenance_client::MaintenanceClient};
-use duet_processes::{Host, Layout, Port, etcd_program};
+use duet_kit::{Host, Layout, Port, etcd_program};
 use tempfile::TempDir;
 
 use super::{api::Connection, server::Server};

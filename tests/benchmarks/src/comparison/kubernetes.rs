@@ -9,7 +9,7 @@ use anyhow::Result;
 use axum::body::Body;
 use bytes::Bytes;
 use duet_bench::{Failure, Target};
-use duet_processes::{KUBE_TOKEN, Port, kube_apiserver};
+use duet_kit::{KUBE_TOKEN, Port, kube_apiserver};
 use futures::StreamExt;
 use hyper::{Request, http::request::Builder};
 use rustls::{

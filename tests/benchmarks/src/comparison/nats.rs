@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs, process::Command, sync::Arc, time::Duration
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use duet_bench::{Failure, Target};
-use duet_processes::{Port, go_program};
+use duet_kit::{Port, go_program};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tempfile::TempDir;

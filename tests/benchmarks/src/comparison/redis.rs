@@ -4,7 +4,7 @@ use std::{fs, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use duet_processes::Port;
+use duet_kit::Port;
 use duet_proto::{ClusterName, NodeId};
 use duet_transport::{CertificateAuthority, Identity, Validity};
 use redis::{

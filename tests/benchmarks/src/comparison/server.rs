@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use duet_processes::PATIENCE;
+use duet_kit::PATIENCE;
 use tokio::time::sleep;
 
 /// A process that stops when this value is dropped.

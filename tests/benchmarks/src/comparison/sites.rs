@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{Host, Layout, Link};
+use duet_kit::{Host, Layout, Link};
 use tun_tap::{Iface, Mode};
 
 /// The properties of each direction of a link. Its queue holds the traffic of one round trip.

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use duet_client::{Admin, Mode, NodeId, Phase};
-use duet_processes::leader;
+use duet_kit::leader;
 use nix::sys::signal::Signal;
 use rand::{Rng, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Result, bail};
-use duet_processes::go_program;
+use duet_kit::go_program;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::task::spawn_blocking;

@@ -33,7 +33,7 @@ use std::{
 };
 
 use anyhow::{Result, bail};
-use duet_processes::{agreed, unless_stopped};
+use duet_kit::{agreed, unless_stopped};
 use serde_json::json;
 use tokio::{task::JoinSet, time::sleep};
 
@@ -47,7 +47,7 @@ use self::{
 };
 
 /// The time after which the run gives up waiting for an event. A wait can span a fault and the recovery from it.
-const PATIENCE: Duration = duet_processes::PATIENCE.saturating_mul(3);
+const PATIENCE: Duration = duet_kit::PATIENCE.saturating_mul(3);
 /// The clients of each workload that uses all ways in.
 const CLIENTS: [Protocol; 6] =
     [Protocol::Library, Protocol::Http, Protocol::Etcd, Protocol::Library, Protocol::Http, Protocol::Etcd];

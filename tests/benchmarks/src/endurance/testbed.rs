@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Result, bail, ensure};
 use duet_client::{Client, Namespace, NewNamespace, NodeId, Retention};
-use duet_processes::{Cluster, PATIENCE, Port, Relays};
+use duet_kit::{Cluster, PATIENCE, Port, Relays};
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;

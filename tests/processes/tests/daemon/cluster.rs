@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use duet_client::{Client, Namespace, NewNamespace};
-use duet_processes::{Cluster, Layout, PATIENCE, leader};
+use duet_kit::{Cluster, Layout, PATIENCE, leader};
 use duet_proto::{Error, Query, Response, Role};
 
 use super::stop_cleanly;

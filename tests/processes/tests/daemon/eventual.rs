@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use duet_client::NewNamespace;
-use duet_processes::{Cluster, Direct, Layout, PATIENCE};
+use duet_kit::{Cluster, Direct, Layout, PATIENCE};
 use duet_proto::{Build, Consistency, Error, Expect, KeyRange, Mutation, NodeId, Op, Outcome, Process, ScanLimit};
 use duet_transport::{Config, Endpoint, Lane, Limits, TimeSource, Tls, Udp};
 use nix::sys::signal::Signal::{SIGCONT, SIGSTOP};

@@ -7,7 +7,7 @@ mod rotation;
 mod signals;
 
 use anyhow::{Result, ensure};
-use duet_processes::Cluster;
+use duet_kit::Cluster;
 
 /// Stops a node, which must end with exit code 0.
 fn stop_cleanly(cluster: &mut Cluster, node: u32) -> Result<()> {

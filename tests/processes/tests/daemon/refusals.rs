@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{Cluster, Layout, Port, binary, root};
+use duet_kit::{Cluster, Layout, Port, binary, root};
 use duet_proto::ClusterName;
 use duet_transport::Validity;
 

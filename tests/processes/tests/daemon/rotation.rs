@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::Result;
 use duet_client::{Client, NewNamespace, Tls};
-use duet_processes::{Cluster, Layout, PATIENCE};
+use duet_kit::{Cluster, Layout, PATIENCE};
 use duet_proto::{NodeId, Role};
 use duet_transport::{ConnectError, Connector, Refusal, Udp, Validity};
 use nix::sys::signal::Signal::SIGHUP;

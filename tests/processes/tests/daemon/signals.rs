@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::Result;
-use duet_processes::{Cluster, Layout, PATIENCE};
+use duet_kit::{Cluster, Layout, PATIENCE};
 use nix::sys::signal::Signal::{SIGHUP, SIGTERM};
 
 use super::stop_cleanly;

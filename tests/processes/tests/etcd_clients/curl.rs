@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::EtcdApi;
+use duet_kit::EtcdApi;
 use serde_json::{Value, json};
 
 use super::{Running, text};

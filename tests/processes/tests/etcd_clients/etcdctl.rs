@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{EtcdApi, go_program, until};
+use duet_kit::{EtcdApi, go_program, until};
 use serde_json::Value;
 
 use super::{Running, installed, text};

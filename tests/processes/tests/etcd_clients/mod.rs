@@ -12,7 +12,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{EtcdApi, go_program, installed, root};
+use duet_kit::{EtcdApi, go_program, installed, root};
 
 fn text(output: &[u8]) -> String {
     String::from_utf8_lossy(output).into_owned()

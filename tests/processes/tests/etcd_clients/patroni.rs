@@ -15,7 +15,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, ensure};
-use duet_processes::{EtcdApi, Port, tools, until, until_some};
+use duet_kit::{EtcdApi, Port, tools, until, until_some};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,

@@ -16,7 +16,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use duet_processes::{EtcdApi, PATIENCE, go_program, libraries, node_script};
+use duet_kit::{EtcdApi, PATIENCE, go_program, libraries, node_script};
 use etcd_client::{Client as EtcdClient, Error, Event, WatchOptions};
 use tokio::runtime::Runtime;
 use tonic::Code;
@@ -240,12 +240,12 @@ fn crate_etcd_client(endpoints: &[String], lines: &Sender<String>) -> Result<Pro
 
 /// Returns the command for a package manager that writes only into the project's cache.
 fn cached(program: &str) -> Command {
-    let mut command = Command::new(duet_processes::root().join("tools/cached"));
+    let mut command = Command::new(duet_kit::root().join("tools/cached"));
     command.arg(program);
     command
 }
 
 /// The folder with the programs in a language.
 fn source(language: &str) -> PathBuf {
-    duet_processes::root().join("tests/etcd").join(language)
+    duet_kit::root().join("tests/etcd").join(language)
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::EtcdApi;
+use duet_kit::EtcdApi;
 use serde_json::{Value, json};
 
 /// Returns the calls, each with the user who makes it. In base64, `YQ==`, `Yg==` and `Yw==` are `a`, `b` and `c`.

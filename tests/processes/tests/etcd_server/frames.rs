@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Result, bail, ensure};
-use duet_processes::PATIENCE;
+use duet_kit::PATIENCE;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;

@@ -9,7 +9,7 @@ use duet_etcd::wire::etcdserverpb::{
     WatchProgressRequest, WatchRequest, kv_client::KvClient, lease_client::LeaseClient,
     maintenance_client::MaintenanceClient, watch_client::WatchClient, watch_request::RequestUnion,
 };
-use duet_processes::{EtcdApi, PATIENCE};
+use duet_kit::{EtcdApi, PATIENCE};
 use futures::{StreamExt, stream};
 use prost::Message;
 use tokio::time::timeout;

@@ -10,7 +10,7 @@ use duet_etcd::wire::{
     v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest, election_client::ElectionClient},
     v3lockpb::{LockRequest, LockResponse, UnlockRequest, lock_client::LockClient},
 };
-use duet_processes::EtcdApi;
+use duet_kit::EtcdApi;
 use serde_json::json;
 use tokio::{task::JoinHandle, time::timeout};
 use tonic::{Code, Status, transport::Channel};

@@ -18,7 +18,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{EtcdApi, PATIENCE};
+use duet_kit::{EtcdApi, PATIENCE};
 use serde_json::Value;
 use tokio::{
     runtime::Runtime,

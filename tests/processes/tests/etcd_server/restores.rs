@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use duet_etcd::wire::etcdserverpb::{
     WatchCreateRequest, WatchRequest, watch_client::WatchClient, watch_request::RequestUnion,
 };
-use duet_processes::PATIENCE;
+use duet_kit::PATIENCE;
 use futures::{StreamExt, stream};
 use tokio::time::timeout;
 

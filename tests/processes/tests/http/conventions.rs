@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::Result;
-use duet_processes::{Layout, until};
+use duet_kit::{Layout, until};
 
 use super::{ANONYMOUS, Program, Served};
 
@@ -121,7 +121,7 @@ fn a_write_with_a_key_runs_once_through_all_nodes_and_both_switches() -> Result<
 #[ignore = "make test-all: needs other programs"]
 fn the_sample_of_format_2_brings_its_keys_into_another_cluster() -> Result<()> {
     let served = served("strong")?;
-    let sample = duet_processes::root().join("store/snapshot/samples/format-2.duet");
+    let sample = duet_kit::root().join("store/snapshot/samples/format-2.duet");
     served.duet(&format!("snapshot restore --ignore-time {}", sample.display()))?;
 
     for node in 1..=3 {

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use duet_processes::{Layout, Link, installed, root, until};
+use duet_kit::{Layout, Link, installed, root, until};
 use serde_json::{Value, json};
 
 use super::{ANONYMOUS, Program, Served, TLS, output, python};

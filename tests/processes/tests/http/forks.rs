@@ -1,7 +1,7 @@
 //! The Python client across forks.
 
 use anyhow::Result;
-use duet_processes::{Layout, root};
+use duet_kit::{Layout, root};
 
 use super::{Served, TLS, output, python};
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::Result;
-use duet_processes::{Layout, until};
+use duet_kit::{Layout, until};
 
 use super::{ANONYMOUS, Served};
 

@@ -3,7 +3,7 @@
 use std::{env, fs, process::Command};
 
 use anyhow::Result;
-use duet_processes::{Layout, root, tools};
+use duet_kit::{Layout, root, tools};
 use tempfile::TempDir;
 
 use super::{ANONYMOUS, Served, output, python};

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, process::Command};
 
 use anyhow::Result;
-use duet_processes::{Layout, root, tools};
+use duet_kit::{Layout, root, tools};
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::Result;
-use duet_processes::{Layout, root};
+use duet_kit::{Layout, root};
 
 use super::{Served, output};
 

@@ -1,7 +1,7 @@
 //! Lists in both directions and by folder, and counts.
 
 use anyhow::Result;
-use duet_processes::Layout;
+use duet_kit::Layout;
 use serde_json::Value;
 
 use super::{ANONYMOUS, Served};

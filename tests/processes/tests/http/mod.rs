@@ -23,7 +23,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{Cluster, Layout, Port, root, tools};
+use duet_kit::{Cluster, Layout, Port, root, tools};
 use serde_json::Value;
 
 const ANONYMOUS: &str = "api.anonymous = \"admin\"";

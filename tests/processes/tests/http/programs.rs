@@ -3,7 +3,7 @@
 use std::{fs, process::Command};
 
 use anyhow::{Result, ensure};
-use duet_processes::{Layout, Link, binary, leader, root, test_binary, tools};
+use duet_kit::{Layout, Link, binary, leader, root, test_binary, tools};
 use tempfile::TempDir;
 
 use super::{ANONYMOUS, Program, Served, TLS, output, python};

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{Port, installed, until};
+use duet_kit::{Port, installed, until};
 use tempfile::TempDir;
 
 use super::Served;

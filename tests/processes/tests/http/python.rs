@@ -1,7 +1,7 @@
 //! The tests that only the Python package needs. Each runs with the blocking client and with that for asyncio.
 
 use anyhow::Result;
-use duet_processes::{Layout, root};
+use duet_kit::{Layout, root};
 
 use super::{Served, output, python};
 

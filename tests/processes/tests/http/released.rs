@@ -3,7 +3,7 @@
 use std::{fs, process::Command};
 
 use anyhow::Result;
-use duet_processes::{Layout, contest, root};
+use duet_kit::{Layout, contest, root};
 use tokio::runtime::Runtime;
 
 use super::{Served, output, python};

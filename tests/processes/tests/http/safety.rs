@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::Result;
-use duet_processes::{Cluster, Layout, until};
+use duet_kit::{Cluster, Layout, until};
 use serde_json::Value;
 
 use super::{ANONYMOUS, Program, Served, TLS, curl};

@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Result, ensure};
 use duet_client::{Client, NodeId};
-use duet_processes::{Layout, Port, leader, root, until};
+use duet_kit::{Layout, Port, leader, root, until};
 use nix::sys::signal::Signal;
 
 use super::{

@@ -3,7 +3,7 @@
 use std::{fs, process::Stdio};
 
 use anyhow::{Result, ensure};
-use duet_processes::{post, root, tools, until};
+use duet_kit::{post, root, tools, until};
 
 use super::Machine;
 

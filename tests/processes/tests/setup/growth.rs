@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{Ledger, Link, Writers, root};
+use duet_kit::{Ledger, Link, Writers, root};
 
 use super::{Machine, size};
 

@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use duet_client::{Client, Tls};
-use duet_processes::{Host, Port, binary, until, until_some};
+use duet_kit::{Host, Port, binary, until, until_some};
 use serde_json::Value;
 use tempfile::TempDir;
 

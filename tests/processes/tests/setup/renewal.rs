@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use anyhow::{Result, ensure};
-use duet_processes::until;
+use duet_kit::until;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

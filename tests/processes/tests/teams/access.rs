@@ -1,7 +1,7 @@
 //! Access that was taken away is gone, and the audit log says who has acted.
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::until;
+use duet_kit::until;
 use serde_json::{Value, json};
 
 use super::{Site, base64, post};

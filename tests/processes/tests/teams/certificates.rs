@@ -101,7 +101,7 @@ fn certificates_name_the_users_of_kamaji_and_cilium() -> Result<()> {
     let answers = [users("root", 0)?, users("root", 1)?, users("root.other", 0)?, users("root.other", 1)?];
     ensure!(answers == ["ok", denied, denied, "ok"], "{answers:?}");
     let explained = || Ok(site.succeed("ops", "audit")?.contains("mesh/root is tied to another key"));
-    duet_processes::until("the audit log names the key", explained)?;
+    duet_kit::until("the audit log names the key", explained)?;
     site.succeed("ops", "user password root --in mesh --none")?;
     ensure!(users("root", 1)? == "ok");
     // A password keeps others from using a certificate with the same name.

@@ -23,7 +23,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use duet_client::Client;
-use duet_processes::{Cluster, Host, Layout, PATIENCE, Port, until};
+use duet_kit::{Cluster, Host, Layout, PATIENCE, Port, until};
 use duet_proto::Role;
 use duet_transport::Validity;
 use serde_json::{Value, json};

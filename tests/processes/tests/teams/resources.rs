@@ -4,7 +4,7 @@ use std::{net::TcpStream, os::unix::fs::PermissionsExt};
 
 use duet_client::{ActionResult, Error, KeyRange};
 use duet_etcd::wire::etcdserverpb::watch_client::WatchClient;
-use duet_processes::binary;
+use duet_kit::binary;
 use futures::{future::join_all, stream};
 use tokio::runtime::Runtime;
 

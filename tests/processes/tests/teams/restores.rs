@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt, path::Path, process::Command, time::SystemTime};
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::{EtcdApi, go_program, until};
+use duet_kit::{EtcdApi, go_program, until};
 use serde_json::json;
 
 use super::{Site, base64, post};
@@ -284,7 +284,7 @@ fn an_etcd_with_a_bumped_revision_is_imported_from_a_pipe() -> Result<()> {
     let bumped = restore.arg(&restored).arg(&file).output()?;
     ensure!(bumped.status.success(), "{bumped:?}");
 
-    let mut import = Command::new(duet_processes::binary("duet")?);
+    let mut import = Command::new(duet_kit::binary("duet")?);
     import.args(["import", "shop", "-", "--dry-run"]).stdin(fs::File::open(restored.join("member/snap/db"))?);
     let imported = import.output()?;
     ensure!(imported.stdout == b"{\"key\":\"a\",\"value\":\"1\"}\n", "{imported:?}");

@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt};
 
 use anyhow::{Context, Result, ensure};
-use duet_processes::until;
+use duet_kit::until;
 use serde_json::json;
 
 use super::Site;

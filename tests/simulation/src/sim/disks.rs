@@ -3,11 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
+use duet_kit::checker::{Key, Value};
 use duet_proto::{NamespaceId, NodeId, Record, Stamp};
 use duet_store::{Family, View, layout, memory::MemoryStore};
 use parking_lot::Mutex;
-
-use crate::checker::{Key, Value};
 
 /// The records of the shared keys on a disk; a value of `None` is a tombstone.
 pub(super) type Records = BTreeMap<Key, (Stamp, Option<Value>)>;

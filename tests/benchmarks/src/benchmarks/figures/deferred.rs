@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Result, bail, ensure};
 use duet_client::{Batch, Namespace, NewNamespace, NodeId, SettingsChange, Submitted};
-use duet_processes::{Cluster, PATIENCE, retry_until_answered};
+use duet_kit::{Cluster, PATIENCE, retry_until_answered};
 use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 use tokio::time::sleep;
 

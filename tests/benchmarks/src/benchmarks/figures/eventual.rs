@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use duet_client::{Client, Namespace, NewNamespace};
-use duet_processes::{Cluster, Direct, Layout, Link, PATIENCE, settled};
+use duet_kit::{Cluster, Direct, Layout, Link, PATIENCE, settled};
 use duet_proto::Consistency;
 use futures::{StreamExt, future::try_join_all, stream};
 use tokio::time::{MissedTickBehavior, interval, sleep};

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use duet_client::{Client, Mode, NewNamespace, NodeId, Phase};
-use duet_processes::{Cluster, Layout, PATIENCE, agreed};
+use duet_kit::{Cluster, Layout, PATIENCE, agreed};
 use tokio::time::sleep;
 
 use super::{

@@ -22,7 +22,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use duet_client::{Client, Mode, Namespace, NamespaceStatus, NewNamespace};
-use duet_processes::{Cluster, Layout, PATIENCE, converged, leader, retry_until_answered};
+use duet_kit::{Cluster, Layout, PATIENCE, converged, leader, retry_until_answered};
 use duet_proto::QuorumHealth;
 use futures::{StreamExt, TryStreamExt, stream};
 

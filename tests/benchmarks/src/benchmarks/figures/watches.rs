@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use duet_client::{Changes, Client, Event, KeyRange, Namespace, NewNamespace, Retention};
-use duet_processes::{Cluster, PATIENCE};
+use duet_kit::{Cluster, PATIENCE};
 use futures::{StreamExt, TryStreamExt, future::try_join_all, stream};
 use tokio::{
     sync::mpsc,

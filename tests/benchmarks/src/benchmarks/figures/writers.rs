@@ -12,7 +12,7 @@ use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use duet_bench::{Duet, Failure, Load, Target, key};
 use duet_client::Namespace;
-use duet_processes::PATIENCE;
+use duet_kit::PATIENCE;
 use rand::{SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::sleep;

@@ -11,7 +11,7 @@ use std::{
 use anyhow::Result;
 use bytes::Bytes;
 use duet_client::Namespace;
-use duet_processes::{Cluster, Ledger};
+use duet_kit::{Cluster, Ledger};
 use parking_lot::Mutex;
 use tokio::{
     task::JoinSet,

@@ -16,7 +16,7 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use duet_client::{Client, Mode, Namespace, NewNamespace};
-use duet_processes::{Cluster, Layout, Link, PATIENCE, SwitchInProgress, agreed};
+use duet_kit::{Cluster, Layout, Link, PATIENCE, SwitchInProgress, agreed};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use duet_client::Mode;
-use duet_processes::root;
+use duet_kit::root;
 
 use super::script;
 

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use duet_client::Client;
-use duet_processes::{PATIENCE, root};
+use duet_kit::{PATIENCE, root};
 use tokio::{
     runtime::Handle,
     sync::mpsc::{UnboundedSender, unbounded_channel},

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use duet_client::{Client, Mode, Role};
-use duet_processes::{PATIENCE, until};
+use duet_kit::{PATIENCE, until};
 use tokio::{runtime::Handle, time::timeout};
 
 use super::{

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, process::Command};
 
 use anyhow::{Result, bail, ensure};
 use duet_client::Client;
-use duet_processes::{Relays, installed, root};
+use duet_kit::{Relays, installed, root};
 use nix::sys::signal::Signal;
 use tokio::{runtime::Runtime, sync::watch};
 

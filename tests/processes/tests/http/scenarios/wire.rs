@@ -15,7 +15,7 @@ use std::{
 
 use anyhow::{Result, bail};
 use duet_client::{AsyncUdpSocket, BoxFuture, Network, Udp};
-use duet_processes::{Port, until};
+use duet_kit::{Port, until};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

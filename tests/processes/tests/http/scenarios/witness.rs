@@ -41,7 +41,7 @@ impl Witness {
             }
             "everywhere" => return Ok(self.ask_all_nodes(rest).await),
             "history" => _ = admin.set_history(name, Some(Retention::Revisions(1000))).await?,
-            "contest" => duet_processes::contest(&namespace, rest.to_owned().into()).await?,
+            "contest" => duet_kit::contest(&namespace, rest.to_owned().into()).await?,
             "lead" => self.move_leader(name, rest.parse().unwrap()).await?,
             "replicas" => self.move_replicas(name, rest.split(' ').map(|node| node.parse().unwrap())).await?,
             "give_up" => self.give_up(name, NodeId(rest.parse().unwrap())).await?,

@@ -15,17 +15,15 @@ use std::{
 
 use bytes::Bytes;
 use duet_engine_eventual::{Config, Replica};
+use duet_kit::checker::eventual::{Holding, Memory};
 use duet_proto::{Boot, Digest, Epoch, Hlc, NamespaceId, NodeId, Stamp};
 use duet_store::{Family, View, layout};
 use tokio::{task::JoinHandle, time::sleep};
 
 use super::plain::SwitchedSpace;
-use crate::{
-    checker::eventual::{Holding, Memory},
-    sim::{
-        disks::{Disks, rows, shared},
-        until,
-    },
+use crate::sim::{
+    disks::{Disks, rows, shared},
+    until,
 };
 
 /// The time between two checks.

@@ -15,6 +15,10 @@ use duet_client::{
     Change, Class, ClientError, Expect, KeyRange, Namespace, NewNamespace, ScanLimit, SwitchInfo, Token,
     Value as Held,
 };
+use duet_kit::checker::{
+    Expected, Key, Operation, Step, Value,
+    epochs::{Chronicle, Ended, Epochs, Told},
+};
 use duet_proto::{Epoch, Error, Mode, NamespaceId, NodeId, Role, Stamp, SwitchPast};
 use parking_lot::{Mutex, MutexGuard};
 use rand::{Rng, SeedableRng};
@@ -28,13 +32,7 @@ use super::{
     Feature, ProductPlan,
     members::{Leavers, explain_rewind},
 };
-use crate::{
-    checker::{
-        Expected, Key, Operation, Step, Value,
-        epochs::{Chronicle, Ended, Epochs, Told},
-    },
-    sim::{Fault, World, disks::parse_value},
-};
+use crate::sim::{Fault, World, disks::parse_value};
 
 /// The timeout of a request. Most switches are shorter.
 const PATIENCE: Duration = Duration::from_millis(2500);

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use duet_kit::checker::eventual::Holding;
 use duet_proto::{NamespaceStatus, NodeId, Phase};
 use tokio::time::{Instant, sleep};
 
@@ -13,10 +14,7 @@ use super::{
     ProductPlan,
     plain::{self, SwitchedSpace},
 };
-use crate::{
-    checker::eventual::Holding,
-    sim::{RECOVERY, World, until},
-};
+use crate::sim::{RECOVERY, World, until};
 
 /// The distance in microseconds from which on the newer of two writes must win. Below it, the difference of the clocks may
 /// decide.

@@ -15,6 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_client::{Change, Class, ClientError, Entry, Expect, KeyRange, Namespace, ScanLimit};
+use duet_kit::checker::{Expected, History, Key, Operation, Step, Value, Verdict, linearizable, stamps_rise};
 use duet_proto::{Error, Mode, Op, Outcome, Stamp};
 use duet_routing::Routed;
 use rand::Rng;
@@ -22,10 +23,7 @@ use rand_chacha::ChaCha8Rng;
 use tokio::{task::JoinHandle, time::sleep};
 
 use super::Run;
-use crate::{
-    checker::{Expected, History, Key, Operation, Step, Value, Verdict, linearizable, stamps_rise},
-    sim::{disks::parse_value, text, until},
-};
+use crate::sim::{disks::parse_value, text, until};
 
 /// The clients of the first namespace.
 pub(super) struct Transactors(Vec<JoinHandle<Worker>>);

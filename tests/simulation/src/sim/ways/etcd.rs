@@ -17,12 +17,12 @@ use duet_etcd::{
     },
 };
 use duet_front::Caller;
+use duet_kit::checker::Value;
 use duet_proto::LeaseId;
 use tokio::time::timeout;
 use tonic::{Code, Request, Status};
 
 use super::{Call, Failure, LOCK, LOCK_WAIT, Reply, number};
-use crate::checker::Value;
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Failure {

@@ -9,6 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use duet_client::{Class, Namespace};
 use duet_front::Caller;
+use duet_kit::checker::Value;
 use duet_proto::{LeaseId, Role};
 use rand::{Rng, seq::IteratorRandom};
 
@@ -19,7 +20,6 @@ use super::{
     text,
     world::{EtcdServices, HttpServices},
 };
-use crate::checker::Value;
 
 /// The name of the lock.
 pub(super) const LOCK: &str = "ways/lock";

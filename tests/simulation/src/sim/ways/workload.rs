@@ -11,6 +11,7 @@ use std::{
 };
 
 use duet_client::Class;
+use duet_kit::checker::{Expected, History, Key, Operation, Step, Value, Verdict, linearizable};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
@@ -19,10 +20,7 @@ use tokio::{
 };
 
 use super::{Call, Failure, Reply, Route, Way, Ways};
-use crate::{
-    checker::{Expected, History, Key, Operation, Step, Value, Verdict, linearizable},
-    sim::{text, until},
-};
+use crate::sim::{text, until};
 
 const KEYS: Key = 2;
 const TTL: Duration = Duration::from_secs(3);

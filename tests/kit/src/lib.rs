@@ -17,6 +17,7 @@
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
+pub mod checker;
 mod cluster;
 mod conflict;
 mod direct;

@@ -1,4 +1,4 @@
-//! The parts that all commands of `duet` share.
+//! The parts that the commands of `duet` and `duetd` share.
 //!
 //! ```text
 //!   args, contexts ──▶ connection ──▶ a command ──┬─▶ output    a table or one JSON document
@@ -6,7 +6,7 @@
 //! ```
 //!
 //! `entries` selects and prints keys and values, `prompt` reads standard input, and `session` keeps sessions in a file.
-//! The commands themselves are in `duet-cli`, `duet-transfer` and `duet-demo`.
+//! The commands themselves are in `duet-cli`, `duet-transfer`, `duet-demo` and `duet-node`.
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
