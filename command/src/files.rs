@@ -4,15 +4,17 @@
 //! it is whole.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions, Permissions},
-    io::{self, Write},
+    fs::{self, DirBuilder, File, OpenOptions},
+    io,
     os::{
         fd::AsFd,
-        unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt},
+        unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     },
     path::{Path, PathBuf},
 };
 
+use duet_proto::readable::shell_word;
+use duet_transport::enrolment::{Access, replace_file};
 use nix::libc::O_NOFOLLOW;
 
 use crate::failure::{Failure, about};
@@ -42,14 +44,7 @@ pub fn private_folder(path: &Path) -> io::Result<()> {
 
 /// Writes a private file beside its place, syncs it, and puts it there in one step.
 pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    let write = || {
-        let mut beside =
-            tempfile::Builder::new().permissions(Permissions::from_mode(PRIVATE)).tempfile_in(folder_of(path))?;
-        beside.write_all(bytes)?;
-        beside.as_file().sync_all()?;
-        beside.persist(path).map(drop).map_err(io::Error::from)
-    };
-    write().map_err(about(path))
+    replace_file(path, bytes, Access::PRIVATE).map_err(about(path))
 }
 
 fn folder_of(path: &Path) -> PathBuf {
@@ -151,15 +146,13 @@ fn has_owner_of_new_files(path: &Path, owner: u32) -> bool {
 
 /// A path as a shell reads it.
 pub fn quoted(path: &Path) -> String {
-    let text = path.display().to_string();
-    if text.chars().all(|c| c.is_alphanumeric() || "/._-+=:@,".contains(c)) {
-        return text;
-    }
-    format!("'{}'", text.replace('\'', "'\\''"))
+    shell_word(&path.to_string_lossy())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+
     use super::*;
 
     #[test]
@@ -180,11 +173,5 @@ mod tests {
         new.finish().unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new");
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, PRIVATE);
-    }
-
-    #[test]
-    fn paths_survive_a_shell() {
-        assert_eq!(quoted(Path::new("/tmp/a.b")), "/tmp/a.b");
-        assert_eq!(quoted(Path::new("/tmp/it's here")), "'/tmp/it'\\''s here'");
     }
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
+
 /// Formats a number with separators: `34,924`.
 #[must_use]
 pub fn count(number: u64) -> String {
@@ -114,22 +116,20 @@ pub fn left(seconds: i64) -> String {
     }
 }
 
-/// Formats milliseconds since 1970 as date and time in UTC: `2025-11-21 18:40:00`. The calculation
-/// follows Hinnant, "chrono-Compatible Low-Level Date Algorithms".
+/// Formats milliseconds since 1970 as date and time in UTC: `2025-11-21 18:40:00`.
 #[must_use]
 pub fn moment(ms: u64) -> String {
-    let days = ms / 86_400_000;
-    let of_day = ms / 1000 % 86_400;
-    let z = days + 719_468;
-    let era = z / 146_097;
-    let day_of_era = z % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    format!("{year}-{month:02}-{day:02} {:02}:{:02}:{:02}", of_day / 3600, of_day / 60 % 60, of_day % 60)
+    match i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()) {
+        Some(time) => time.strftime("%F %T").to_string(),
+        None => format!("{ms} ms after 1970"),
+    }
+}
+
+/// Returns a text as one word of a shell command.
+#[must_use]
+pub fn shell_word(text: &str) -> String {
+    // Only a zero byte could be refused.
+    shlex::Quoter::new().allow_nul(true).quote(text).unwrap_or_default().into_owned()
 }
 
 /// Escapes bytes into a line of text without tabs. Options with `--escaped` read it back.
@@ -215,6 +215,7 @@ mod tests {
             (951_827_696_789, "2000-02-29 12:34:56"),
             (1_763_750_400_000, "2025-11-21 18:40:00"),
             (4_102_444_799_999, "2099-12-31 23:59:59"),
+            (u64::MAX, "18446744073709551615 ms after 1970"),
         ] {
             assert_eq!(moment(ms), text);
         }

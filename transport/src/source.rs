@@ -147,10 +147,7 @@ impl Source<'_> {
 
     /// Returns the file as an argument of a command.
     pub(crate) fn argument(&self) -> String {
-        let Some(path) = self.path else { return "FILE".to_owned() };
-        let path = path.display().to_string();
-        let plain = |c: char| c.is_alphanumeric() || "/._-+@%,:".contains(c);
-        if path.chars().all(plain) { path } else { format!("'{}'", path.replace('\'', r"'\''")) }
+        self.path.map_or_else(|| "FILE".to_owned(), |path| duet_proto::readable::shell_word(&path.to_string_lossy()))
     }
 }
 

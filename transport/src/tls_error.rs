@@ -1,7 +1,7 @@
 //! Reasons why certificates cannot be used.
 
 use duet_proto::ClusterName;
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use jiff::Timestamp;
 
 use crate::InvalidIdentity;
 
@@ -161,6 +161,5 @@ fn validity(from: i64, until: i64, now: i64) -> String {
 
 /// Returns a time in seconds since the Unix epoch as a date (RFC 3339, UTC).
 pub(crate) fn date(seconds: i64) -> String {
-    let at = OffsetDateTime::from_unix_timestamp(seconds).ok().and_then(|at| at.format(&Rfc3339).ok());
-    at.unwrap_or_else(|| format!("second {seconds}"))
+    Timestamp::from_second(seconds).map_or_else(|_| format!("second {seconds}"), |at| at.to_string())
 }

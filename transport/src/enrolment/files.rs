@@ -3,9 +3,11 @@
 use std::{
     fs::{self, File},
     io::{self, Write},
-    os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown},
+    os::unix::fs::{PermissionsExt, fchown},
     path::Path,
 };
+
+use tempfile::NamedTempFile;
 
 /// The mode and the owner of a new file.
 #[derive(Clone, Copy, Debug)]
@@ -29,17 +31,17 @@ impl Access {
 /// The error of the system.
 pub fn replace_file(path: &Path, bytes: &[u8], access: Access) -> io::Result<()> {
     let path = std::path::absolute(path)?;
-    let beside = path.with_added_extension(format!("{:08x}", rand::random::<u32>()));
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&beside)?;
-    let mut complete = || {
-        if let Some((user, group)) = access.owner {
-            fchown(&file, Some(user), Some(group))?;
-        }
-        file.set_permissions(fs::Permissions::from_mode(access.mode))?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&beside, &path)
-    };
-    complete().inspect_err(|_| drop(fs::remove_file(&beside)))?;
-    path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+    let folder = path.parent().unwrap_or(&path);
+
+    // The file is private until it has its owner.
+    let mut beside = NamedTempFile::new_in(folder)?;
+    if let Some((user, group)) = access.owner {
+        fchown(&beside, Some(user), Some(group))?;
+    }
+    beside.as_file().set_permissions(fs::Permissions::from_mode(access.mode))?;
+    beside.write_all(bytes)?;
+    beside.as_file().sync_all()?;
+
+    beside.persist(&path)?;
+    File::open(folder)?.sync_all()
 }

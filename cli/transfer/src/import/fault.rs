@@ -4,6 +4,7 @@ use std::{io, path::Path};
 
 use duet_command::{failure::Failure, files::quoted};
 use duet_proto::NamespaceName;
+use duet_proto::readable::shell_word;
 use duet_report::text::shorten;
 
 use super::form;
@@ -63,7 +64,7 @@ impl Fault {
     /// Names the jq program that converts the file to JSON records.
     #[must_use]
     pub(super) fn filter(self, program: &str) -> Fault {
-        self.produce(&format!("jq -c '{}'", program.replace('\'', "'\\''")))
+        self.produce(&format!("jq -c {}", shell_word(program)))
     }
 
     /// Names the command that converts the file to JSON records.
