@@ -12,7 +12,7 @@ use std::{future::Future, time::Duration};
 use bytes::Bytes;
 use duet_proto::{
     Action, Class, Compare, Consistency, Entry, Error, Expect, Freshness, IntoBytes, LeaseId, Lifetime, Mode, Op,
-    Stamp, WayInBug,
+    Stamp, WayInBug, lock_queue,
 };
 use duet_routing::deadline;
 use tokio::time::{sleep, timeout_at};
@@ -93,8 +93,8 @@ impl Namespace {
     /// [`ClientError`].
     pub async fn lock_holder(&self, name: impl IntoBytes) -> Result<Option<Holder>, ClientError> {
         let (waiting, _) = places::all(self, &prefix(name), false).await?;
-        let first = waiting.into_iter().reduce(|first, next| if next.precedes(&first) { next } else { first });
-        Ok(first.map(|Place { entry, .. }| Holder { value: entry.value, token: token(entry.stamp) }))
+        let first = lock_queue::holder(&waiting, Place::rank);
+        Ok(first.map(|Place { entry, .. }| Holder { value: entry.value.clone(), token: token(entry.stamp) }))
     }
 }
 
@@ -287,12 +287,8 @@ impl NewLock {
             let why = "locks need a strong namespace".into();
             return Err(Error::Unsupported { mode, why }.into());
         }
-        let own = key(&self.prefix, lease);
-        let Some(own) = waiting.iter().find(|place| place.entry.key == own) else {
-            return Err(Error::LeaseNotFound { lease }.into());
-        };
-        let earlier = waiting.iter().filter(|place| place.precedes(own));
-        let before = earlier.reduce(|last, next| if last.precedes(next) { next } else { last });
+        let position = lock_queue::position(&waiting, &key(&self.prefix, lease), Place::rank);
+        let (own, before) = position.ok_or(Error::LeaseNotFound { lease })?;
         Ok((own.entry.clone(), before.map(|place| place.entry.clone())))
     }
 }

@@ -33,7 +33,7 @@ pub mod limits;
 mod link;
 mod list;
 mod local;
-pub mod lock_key;
+pub mod lock_queue;
 mod op;
 pub mod origin;
 mod payload;

@@ -19,7 +19,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use duet_proto::{Consistency, Mode};
+use duet_proto::{
+    Consistency, Mode,
+    lock_queue::{self, Rank},
+};
 use futures::{StreamExt, stream};
 use tokio::{sync::oneshot, time::sleep};
 use tonic::{Code, Status};
@@ -138,20 +141,23 @@ impl WaitQueue {
                 taken => place.insert(taken?),
             };
             // Without the key, the lease has ended, or an earlier call of the client has removed it.
-            while let Some((wait_queue, at)) = self.find(&place.write.key).await? {
-                let Some(before) = at.checked_sub(1) else {
+            loop {
+                let wait_queue = self.read(self.everyone()).await?;
+                let Some((own, before)) = lock_queue::position(&wait_queue.kvs, &place.write.key, rank) else {
+                    break;
+                };
+                let Some(before) = before else {
                     let key = place.write.key.clone();
-                    let created = wait_queue.kvs[at].create_revision;
-                    return Ok(Holder { header: wait_queue.header, key, created, lease });
+                    return Ok(Holder { header: wait_queue.header, key, created: own.create_revision, lease });
                 };
                 if place.earlier {
                     // A switch of the mode and back may have given the key another revision.
-                    place.created = wait_queue.kvs[at].create_revision;
+                    place.created = own.create_revision;
                     self.renew(place).await?;
                     continue;
                 }
                 let deletion = WatchCreateRequest {
-                    key: wait_queue.kvs[before].key.clone(),
+                    key: before.key.clone(),
                     start_revision: revision(wait_queue.header.as_ref()) + 1,
                     filters: vec![FilterType::Noput.into()],
                     ..WatchCreateRequest::default()
@@ -194,13 +200,6 @@ impl WaitQueue {
             place.earlier = false;
         }
         Ok(())
-    }
-
-    /// Returns all clients in the line, and the number of those before a key. Returns `None` if the key is not there.
-    async fn find(&self, key: &Bytes) -> Result<Option<(RangeResponse, usize)>, Status> {
-        let wait_queue = self.read(self.everyone()).await?;
-        let at = wait_queue.kvs.iter().position(|entry| entry.key == *key);
-        Ok(at.map(|at| (wait_queue, at)))
     }
 
     /// Removes the key of a client, unless a later call of the client has written it.
@@ -321,6 +320,10 @@ pub(crate) fn created_at(key: &Bytes, revision: i64) -> Compare {
         target_union: Some(TargetUnion::CreateRevision(revision)),
         ..Compare::default()
     }
+}
+
+fn rank(entry: &KeyValue) -> Rank<'_> {
+    Rank::of_creation(&entry.key, entry.create_revision.cast_unsigned())
 }
 
 pub(crate) fn revision(header: Option<&ResponseHeader>) -> i64 {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Entry, KeyRange, KeyScan, LeaseId, Meta, Mode, Op, Outcome, Revisions, WayInBug, lock_key,
+    Action, ActionResult, Entry, KeyRange, KeyScan, LeaseId, Meta, Mode, Op, Outcome, Revisions, WayInBug, lock_queue,
 };
 use tokio::time::sleep;
 
@@ -34,16 +34,9 @@ impl Place {
         Place { entry, created: revisions.map(|revisions| revisions.created), is_rewritten }
     }
 
-    /// Returns whether this place is ahead of another one in the queue.
-    ///
-    /// This library writes its key once, so the stamp is its rank. Clients of etcd go by the revision of the creation,
-    /// and keep their rank if they write the key again.
-    pub(super) fn precedes(&self, other: &Place) -> bool {
-        let goes_by_creation = (self.is_rewritten || other.is_rewritten) && !WayInBug::LocksByStamps.is_planted();
-        match self.created.zip(other.created) {
-            Some((own, others)) if goes_by_creation && own != others => own < others,
-            _ => self.entry.stamp < other.entry.stamp,
-        }
+    pub(super) fn rank(&self) -> lock_queue::Rank<'_> {
+        let is_rewritten = self.is_rewritten && !WayInBug::LocksByStamps.is_planted();
+        lock_queue::Rank { key: &self.entry.key, stamp: self.entry.stamp, created: self.created, is_rewritten }
     }
 }
 
@@ -54,7 +47,7 @@ pub(super) fn key(prefix: &Bytes, lease: LeaseId) -> Bytes {
 
 /// Returns the lease that a key names right after the prefix.
 fn named_lease(prefix: &Bytes, key: &[u8]) -> Option<LeaseId> {
-    lock_key::split(key).filter(|(name, _)| name == prefix).map(|(_, lease)| lease)
+    lock_queue::split(key).filter(|(name, _)| name == prefix).map(|(_, lease)| lease)
 }
 
 /// Returns the places of all processes that hold a lock or wait for it, and the mode of the namespace that has answered.
@@ -65,7 +58,7 @@ pub(super) async fn all(
     keys_only: bool,
 ) -> Result<(Vec<Place>, Mode), ClientError> {
     let bound = |digit: u8| Bytes::from([&prefix[..], &[digit]].concat());
-    let range = KeyRange { start: bound(lock_key::FIRST_BYTE), end: Some(bound(b'g')) };
+    let range = KeyRange { start: bound(lock_queue::FIRST_BYTE), end: Some(bound(b'g')) };
     let folders = KeyScan { range, folders_after: Some(prefix.len() as u32), ..KeyScan::default() };
 
     let mut rest = Some(folders.range.clone());

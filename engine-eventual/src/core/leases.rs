@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use duet_proto::{Body, Error, Expiry, Hlc, LeaseChange, LeaseId, Lifetime, Outcome, Stamp, StampWindow, lock_key};
+use duet_proto::{Body, Error, Expiry, Hlc, LeaseChange, LeaseId, Lifetime, Outcome, Stamp, StampWindow, lock_queue};
 use duet_store::{ReadError, StoreError, Update, expiring_keys};
 
 use super::{Step, write::Writer};
@@ -55,7 +55,7 @@ fn follow(leased: &mut Keys, updates: &[Update]) {
 /// Returns whether a lease has a key in the queue of a lock. Only a strong epoch writes such a key, so it has revisions.
 pub(super) fn holds_lock(writer: &mut Writer<'_, '_>, id: LeaseId) -> Result<bool, StoreError> {
     let mut keys = writer.own.leased.keys_of(writer.step, id)?;
-    keys.retain(|key| lock_key::split(key).is_some_and(|(_, named)| named == id));
+    keys.retain(|key| lock_queue::split(key).is_some_and(|(_, named)| named == id));
     Ok(keys.iter().any(|key| {
         let record = writer.step.registers.get(key).ok().flatten();
         record.is_some_and(|record| record.body.attributes().revisions.is_some())

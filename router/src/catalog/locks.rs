@@ -27,7 +27,7 @@ impl Holder {
     /// Returns the holder for which a key stands, if it has the form of a lock's key.
     #[must_use]
     pub fn of(key: &[u8]) -> Option<Holder> {
-        let (name, lease) = duet_proto::lock_key::split(key)?;
+        let (name, lease) = duet_proto::lock_queue::split(key)?;
         Some(Holder { lock: xxh3_64(name), lease })
     }
 }
