@@ -1,11 +1,15 @@
 //! Connects the HTTP API and the console with the node.
 
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    fmt,
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
 use duet_client::BoxFuture;
-use duet_console::Session;
-use duet_front::{Caller, Denied, Protocol, Stream, Users};
+use duet_console::{Recorder, Session};
+use duet_front::{Caller, Logins, Protocol, Sessions, Stream, Users};
 use duet_http::{Service, ServingNode, User};
 use duet_proto::{
     Guest, NamespaceId, NamespaceName, NodeId, PasswordHash, Role, Who,
@@ -14,7 +18,7 @@ use duet_proto::{
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::{node::WeakNode, user_clients::UserClients};
+use crate::node::WeakNode;
 
 /// The name of clients without a user, in messages and in the audit log.
 const ANONYMOUS: &str = "(anonymous)";
@@ -30,7 +34,10 @@ pub struct ApiUsers {
 
 /// The HTTP API of a node.
 pub struct Api {
-    clients: UserClients,
+    logins: Logins,
+    sessions: Sessions<Session>,
+    /// The source of the charts, if the listener has a console.
+    recorder: OnceLock<Arc<Recorder>>,
     roles: ApiUsers,
     node: WeakNode,
 }
@@ -40,7 +47,9 @@ impl Api {
     #[must_use]
     pub fn new(node: &crate::Node, users: Arc<Users>, roles: ApiUsers, seed: Option<u64>) -> Arc<Api> {
         Arc::new(Api {
-            clients: UserClients::new(node.host(), users, node.config().site.zone.clone(), seed),
+            logins: Logins::new(node.router().gate().clone(), users),
+            sessions: Sessions::new(node.host(), node.config().site.zone.clone(), seed),
+            recorder: OnceLock::new(),
             roles,
             node: node.downgrade(),
         })
@@ -54,7 +63,16 @@ impl Api {
 
     /// Begins to record the load of the cluster, for the charts of the console.
     pub(crate) fn record_load(&self) {
-        self.clients.record_load();
+        if let Some(monitor) = self.sessions.monitor() {
+            self.recorder.get_or_init(|| Recorder::start(monitor.into()));
+        }
+    }
+
+    fn session(&self, who: Who, caller: &Caller) -> Option<Arc<Session>> {
+        self.sessions.of(who, caller, |routing| match self.recorder.get() {
+            Some(recorder) => Session::new(routing.into()).with_recorder(recorder.clone()),
+            None => Session::new(routing.into()),
+        })
     }
 
     fn connection(self: &Arc<Api>, caller: Caller) -> Arc<Connection> {
@@ -112,33 +130,29 @@ struct Connection {
 
 impl Connection {
     async fn who(&self, token: Option<&str>) -> Option<Who> {
-        let Api { clients, roles, .. } = &*self.api;
+        let Api { logins, roles, .. } = &*self.api;
         let caller = &self.caller;
-        if token.is_none() && !self.has_valid_identity().await {
-            caller.note_refusal(clients.gate(), "log in", caller.certified.as_deref(), Denied::NoUser);
-            return None;
-        }
-        let proved = || {
-            Some(match clients.user(token, caller)? {
-                Who::Client { name, .. } if roles.admins.contains(&name) => Who::Client { name, role: Role::Admin },
-                who => who,
-            })
+        let proved = match token {
+            Some(token) => Some(logins.person(token, caller).await.ok()?),
+            None if self.has_valid_identity().await => logins.known_person(None, caller),
+            None => {
+                logins.refuse(caller, caller.certified.as_deref());
+                return None;
+            }
         };
-        if let Some(who) = proved() {
-            return Some(who);
+
+        let anonymous = roles.anonymous.filter(|_| caller.address.ip().to_canonical().is_loopback());
+        match (proved, anonymous) {
+            (Some(Who::Client { name, .. }), _) if roles.admins.contains(&name) => {
+                Some(Who::Client { name, role: Role::Admin })
+            }
+            (Some(who), _) => Some(who),
+            (None, Some(role)) => Some(Who::Client { name: ANONYMOUS.into(), role }),
+            (None, None) => {
+                logins.refuse(caller, None);
+                None
+            }
         }
-        let (who, denied) = if token.is_some() {
-            // Another node may have issued the token for a password that this node does not know yet.
-            Box::pin(clients.gate().catch_up()).await;
-            (proved(), Denied::InvalidToken)
-        } else {
-            let role = roles.anonymous.filter(|_| caller.address.ip().to_canonical().is_loopback());
-            (role.map(|role| Who::Client { name: ANONYMOUS.into(), role }), Denied::NoUser)
-        };
-        if who.is_none() {
-            caller.note_refusal(clients.gate(), "log in", None, denied);
-        }
-        who
     }
 
     /// Returns `false` if the client's certificate of the cluster has expired for good.
@@ -167,7 +181,7 @@ impl duet_http::Authenticator for Connection {
                     Who::Guest(Guest { namespace, user: Some((name, _)) }) => format!("{namespace}/{name}"),
                     Who::Guest(_) | Who::Node(_) => return None,
                 };
-                let client = self.api.clients.session(who.clone(), &self.caller)?.client().clone();
+                let client = self.api.session(who.clone(), &self.caller)?.client().clone();
                 let is_anonymous = id.strip_prefix('/') == Some(ANONYMOUS);
                 *last = Some((who, User { id: id.into(), client, is_anonymous }));
             }
@@ -176,11 +190,11 @@ impl duet_http::Authenticator for Connection {
     }
 
     fn log_in<'a>(&'a self, user: &'a str, password: &'a str) -> BoxFuture<'a, Option<String>> {
-        Box::pin(self.api.clients.log_in(&self.caller, user, password))
+        Box::pin(async { self.api.logins.log_in_person(&self.caller, user, password).await.ok() })
     }
 
     fn hash(&self, password: String) -> BoxFuture<'_, Option<PasswordHash>> {
-        Box::pin(self.api.clients.hash(password))
+        Box::pin(async { self.api.logins.users().hash(&NamespaceName::system(), password).await })
     }
 
     fn secret(&self) -> Option<Vec<u8>> {
@@ -215,7 +229,7 @@ impl ServingNode for Api {
     }
 
     fn hold(&self, namespace: &NamespaceName, body: Bytes) -> Bytes {
-        self.clients.gate().hold_encoded(namespace, body)
+        self.logins.gate().hold_encoded(namespace, body)
     }
 
     fn is_deleted(&self, id: NamespaceId) -> bool {
@@ -225,7 +239,7 @@ impl ServingNode for Api {
 
 impl duet_console::Authenticator for Connection {
     fn session(&self, token: Option<&str>) -> Option<Arc<Session>> {
-        self.api.clients.session(self.api.clients.user(token, &self.caller)?, &self.caller)
+        self.api.session(self.api.logins.known_person(token, &self.caller)?, &self.caller)
     }
 
     fn takes_passwords(&self) -> bool {

@@ -55,7 +55,6 @@ mod slow_requests;
 mod status_line;
 pub mod systemd;
 mod term;
-mod user_clients;
 
 mod wiring;
 

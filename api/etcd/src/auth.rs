@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use duet_front::{Caller, Denied, PASSWORD_BYTES, tie};
+use duet_front::{Caller, PASSWORD_BYTES, tie};
 use duet_proto::{
     Admin, Consistency, Error, Grant, Grantee, KeyRange, NamedRightsTable, PasswordHash, Response, Right,
-    RightsChange, RightsFault, RightsTable, Who,
+    RightsChange, RightsFault, RightsTable,
 };
 use tokio::time::Instant;
 use tonic::Status;
@@ -47,21 +47,8 @@ pub(crate) async fn authenticate(
     caller: &Caller,
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse, Status> {
-    let gate = api.gate();
-    gate.catch_up().await;
-    let token =
-        api.users().authenticate(&request.name, &request.password, caller, &*gate.policy(), gate.now_ms()).await;
-    let token = token.map_err(|denied| refuse(api, caller, "log in", Some(&request.name), denied))?;
-    if let Ok(guest) = api.users().access().select(Some(&token), caller, &*gate.policy(), gate.now_ms()) {
-        caller.note_login(gate, Who::Guest(guest));
-    }
+    let token = api.logins().log_in_guest(caller, &request.name, &request.password).await.map_err(error::denied)?;
     Ok(pb::AuthenticateResponse { header: header(api.selected(caller).as_ref()).await, token })
-}
-
-/// Notes in the audit log that a client has proved no user, and returns the error.
-pub(crate) fn refuse(api: &Api, caller: &Caller, action: &str, claimed: Option<&str>, denied: Denied) -> Status {
-    caller.note_refusal(api.gate(), action, claimed, denied);
-    error::denied(denied)
 }
 
 /// Tells whether clients need a user.
@@ -69,7 +56,7 @@ pub(crate) async fn status(api: &Api, caller: &Caller) -> pb::AuthStatusResponse
     api.gate().catch_up().await;
     let policy = api.gate().policy();
     let name = caller.namespace.as_ref();
-    let users = &api.users().access().users;
+    let users = &api.logins().users().access().users;
     let in_file = users.values().any(|namespace| name.is_none_or(|name| name == namespace));
     let tables = [policy.cluster(), name.and_then(|name| policy.rights_table_of(name))];
     let enabled = in_file || tables.iter().flatten().any(|table| table.closed);
@@ -255,6 +242,7 @@ impl Auth<'_> {
             )));
         }
         self.api
+            .logins()
             .users()
             .hash(self.namespace.name(), password)
             .await

@@ -2,12 +2,16 @@
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc};
 
-use duet_front::{Caller, Host, Users};
+use duet_front::{Caller, Host, Logins, Users};
 use duet_gate::Gate;
 use duet_proto::{Consistency, NamespaceName, TraceParent};
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
-use tonic::{Code, Extensions, Request, Response, Status, Streaming, metadata::MetadataMap};
+use tonic::{
+    Code, Extensions, Request, Response, Status, Streaming, body::Body, client::GrpcService, codegen::http,
+    metadata::MetadataMap, service::Routes,
+};
+use tower::ServiceExt;
 
 use crate::{
     auth::{self, Auth},
@@ -51,7 +55,7 @@ pub(crate) struct Api(Arc<Core>);
 struct Core {
     host: Arc<dyn Host>,
     folder: std::path::PathBuf,
-    users: Arc<Users>,
+    logins: Logins,
     members: Members,
     spaces: Mutex<BTreeMap<NamespaceName, EtcdNamespace>>,
     leases: Arc<LeaseNumbers>,
@@ -61,9 +65,9 @@ struct Core {
 impl Api {
     pub(crate) fn new(host: Arc<dyn Host>, folder: std::path::PathBuf, users: Arc<Users>) -> Api {
         Api(Arc::new(Core {
+            logins: Logins::new(host.gate().clone(), users),
             host,
             folder,
-            users,
             members: Members::default(),
             spaces: Mutex::default(),
             leases: Arc::default(),
@@ -75,8 +79,8 @@ impl Api {
         self.0.host.gate()
     }
 
-    pub(crate) fn users(&self) -> &Users {
-        &self.0.users
+    pub(crate) fn logins(&self) -> &Logins {
+        &self.0.logins
     }
 
     /// Returns the namespace of a request, for the client that makes it.
@@ -86,17 +90,8 @@ impl Api {
         traceparent: Option<TraceParent>,
         caller: &Caller,
     ) -> Result<EtcdNamespace, Status> {
-        let select = || self.0.users.access().select(token, caller, &*self.gate().policy(), self.gate().now_ms());
-        let guest = match select() {
-            Ok(guest) => guest,
-            Err(_) => {
-                // The token may come from a node that knows more of the catalog.
-                Box::pin(self.gate().catch_up()).await;
-                select().map_err(|denied| auth::refuse(self, caller, "request", None, denied))?
-            }
-        };
-        caller.note_other_key(self.gate(), &guest);
-        Ok(self.named(&guest.namespace).on_behalf_of(caller.context(self.gate(), guest), traceparent))
+        let (name, context) = self.0.logins.guest(token, caller).await.map_err(error::denied)?;
+        Ok(self.named(&name).on_behalf_of(context, traceparent))
     }
 
     /// Returns the namespace that a connection has selected, for a monitor.
@@ -220,18 +215,21 @@ impl KvService {
         self.0.watch(namespace, futures::stream::iter([Ok(request.into_inner())]), false, &StreamBudget::default())
     }
 
-    /// Renews a lease once.
-    ///
-    /// # Errors
-    /// The error that would end a stream of renewals.
-    pub async fn renew(&self, request: Request<LeaseKeepAliveRequest>) -> Result<LeaseKeepAliveResponse, Status> {
-        let namespace = self.0.of(request.metadata(), request.extensions()).await?;
-        namespace.exempt_from_rate_limit().keep_alive(request.into_inner()).await
+    /// Returns the services `KV`, `Lease` and `Lock`, as a client of gRPC reaches them.
+    #[must_use]
+    pub fn connection(&self, caller: Caller) -> impl GrpcService<Body, ResponseBody = Body, Future: Send> + use<> {
+        let routes = Routes::new(kv_server::KvServer::new(self.0.clone()))
+            .add_service(lease_server::LeaseServer::new(self.0.clone()))
+            .add_service(lock_server::LockServer::new(self.0.clone()));
+        routes.map_request(move |mut request: http::Request<Body>| {
+            request.extensions_mut().insert(caller.clone());
+            request
+        })
     }
 
-    /// Returns the other calls.
+    /// Returns the calls of `KV`.
     #[must_use]
-    pub fn calls(&self) -> &(impl kv_server::Kv + lease_server::Lease + lock_server::Lock) {
+    pub fn calls(&self) -> &impl kv_server::Kv {
         &self.0
     }
 }

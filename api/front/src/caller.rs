@@ -56,7 +56,7 @@ impl Caller {
     }
 
     /// Notes that the connection has proved a user, so that connections without one are displaced first.
-    pub fn note_user(&self, who: &Who) {
+    pub(crate) fn note_user(&self, who: &Who) {
         if let Some(slot) = self.slot.as_ref().filter(|slot| !slot.is_known()) {
             slot.belongs_to(if let Who::Guest(guest) = who {
                 guest.namespace.clone()
@@ -67,7 +67,7 @@ impl Caller {
     }
 
     /// Notes in the audit log that the client has proved no user. `claimed` is the name that it has given.
-    pub fn note_refusal(&self, gate: &Gate, action: &str, claimed: Option<&str>, denied: Denied) {
+    pub(crate) fn note_refusal(&self, gate: &Gate, action: &str, claimed: Option<&str>, denied: Denied) {
         let code = match denied {
             Denied::WrongPassword => "wrong_password",
             Denied::InvalidToken => "invalid_token",
@@ -83,7 +83,7 @@ impl Caller {
     }
 
     /// Notes in the audit log that the client has proved a password.
-    pub fn note_login(&self, gate: &Gate, who: Who) {
+    pub(crate) fn note_login(&self, gate: &Gate, who: Who) {
         let namespace = if let Who::Guest(guest) = &who { Some(guest.namespace.clone()) } else { None };
         let requester = Requester { who, address: Some(self.address) };
         gate.note(&requester, namespace.as_ref(), "ok", || gate.event(&requester, namespace.as_ref(), "log in"));

@@ -34,7 +34,7 @@ pub(crate) fn proof(policy: &dyn Policy, namespace: &NamespaceName, user: &str, 
 impl Caller {
     /// Notes in the audit log if the client's certificate names a tied user, but has another key. The client itself only gets
     /// etcd's "permission denied", whose text programs compare.
-    pub fn note_other_key(&self, gate: &Gate, guest: &Guest) {
+    pub(crate) fn note_other_key(&self, gate: &Gate, guest: &Guest) {
         let Some((user, Proof::Certificate)) = &guest.user else { return };
         let namespace = &guest.namespace;
         if **user != *RightsTable::ROOT

@@ -192,8 +192,7 @@ impl Access {
 }
 
 /// Returns the user of a service for the whole cluster: that of the token, or else that of the client's certificate.
-#[must_use]
-pub fn person(token: Option<&str>, caller: &Caller, policy: &dyn Policy, now_ms: u64) -> Option<Who> {
+pub(crate) fn person(token: Option<&str>, caller: &Caller, policy: &dyn Policy, now_ms: u64) -> Option<Who> {
     let Some(token) = token else {
         let role = caller.identity.as_ref().map_or(Role::Client, |identity| identity.role);
         return caller.certified.as_deref().map(|name| Who::Client { name: name.into(), role });
@@ -295,7 +294,7 @@ impl Users {
         self.check(candidates, password, table.as_ref().map(|(namespace, _)| namespace), policy, now_ms).await
     }
 
-    /// Returns a token for [`person`]. The name is that of a user of the cluster, or `NAMESPACE/USER` in a closed namespace.
+    /// Returns a token for a user of the whole cluster. The name is that of a user of the cluster, or `NAMESPACE/USER` in a closed namespace.
     ///
     /// # Errors
     /// [`Denied::WrongPassword`].

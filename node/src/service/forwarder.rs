@@ -15,6 +15,7 @@ use duet_transport::{BoxFuture, Network, Tls};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::local::Local;
 use crate::node::WeakNode;
 
 /// The time for which all reads pass the forwarder after a direct one has failed. The forwarder remembers the member that
@@ -132,7 +133,7 @@ struct InProcess(WeakNode);
 impl LocalNode for InProcess {
     fn answer(&self, request: Request, timeout: Duration) -> BoxFuture<'static, Response> {
         let node = self.0.upgrade();
-        let answer = async move { node?.service().run_forwarded(&request, timeout).await };
+        let answer = async move { Local { node: &node? }.run_forwarded(&request, timeout).await };
         Box::pin(async move { answer.await.unwrap_or_else(Response::Error) })
     }
 

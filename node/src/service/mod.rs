@@ -1,16 +1,19 @@
 //! The one way into a node. QUIC, etcd's API and the console all call [`Service::call`].
 //!
 //! ```text
-//!  QUIC ────── Route::Local ──┐                           ┌─► run ─► router ─► engine
-//!  console ─── Route::Node ───┼─► call: rights, quotas ───┤    ▲
-//!  etcd's API  Route::Member ─┘                           └─► forwarder ─► another member
+//!  QUIC ────────── Route::Local ──┐                           ┌──────────────────────────────► local ─► router ─► engine
+//!  HTTP, console ─ Route::Node ───┼─► call: rights, quotas ───┤  Member: it chooses a member ──┘
+//!  etcd's API ──── Route::Member ─┘                           └─► forwarder ─────────────────► another member
 //! ```
 //!
-//! The node that knows the client checks a call, once. Another member gets it from this node, and trusts that check.
+//! The node that knows the client checks a call, once. Another member gets it from this node, and trusts that check. A call
+//! never returns to an earlier part.
 
+mod deadline;
 mod forwarder;
 mod host;
 mod key_owner;
+mod local;
 mod outbox;
 mod queries;
 mod timing;
@@ -22,7 +25,7 @@ use duet_front::{Call, Origin, Route};
 use duet_gate::{Charge, ClientContext};
 use duet_proto::{
     Admin, Answer, Class, Consistency, DataRequest, Error, LeaseId, LeaseInfo, Mode, NamespaceName, Op, Outcome,
-    Query, Request, Response, Role, Stage, StageTimes, WatchStart, Who, deferred::Defer, limits, readable::span,
+    Query, Request, Response, Role, Stage, StageTimes, WatchStart, deferred::Defer, limits,
 };
 use duet_router::NamespaceState;
 use duet_store::stages;
@@ -30,11 +33,11 @@ use futures::future::BoxFuture;
 use tokio::time::{Duration, Instant, timeout, timeout_at};
 
 pub(crate) use self::forwarder::Forwarder;
-use crate::{Node, metrics::CountedRequest};
-
-/// The engines answer by a request's deadline. If one does not, the node answers this much later, so that a fault
-/// behind the router leaves no client waiting.
-const GRACE: Duration = Duration::from_millis(500);
+use self::{
+    deadline::{Deadline, GRACE, late},
+    local::{Local, internal},
+};
+use crate::Node;
 
 /// The time in which a namespace must show its quorum before a switch. It suffices for an election.
 const QUORUM_WAIT: Duration = Duration::from_secs(3);
@@ -46,24 +49,6 @@ const DIRECT_READ: Duration = Duration::from_millis(250);
 #[derive(Clone, Copy, Debug)]
 pub struct Service<'a> {
     node: &'a Node,
-}
-
-/// The time of one call.
-#[derive(Clone, Copy)]
-struct Deadline {
-    at: Instant,
-    timeout: Duration,
-}
-
-impl Deadline {
-    fn began(self) -> Instant {
-        self.at - self.timeout
-    }
-
-    /// Returns the time at which the service stops waiting for the answer to a request.
-    fn end(self, request: &Request) -> Instant {
-        self.at + GRACE + hold(request).unwrap_or_default()
-    }
 }
 
 impl<'a> Service<'a> {
@@ -78,9 +63,10 @@ impl<'a> Service<'a> {
     pub async fn call(self, origin: Origin<'_>, call: &Call) -> Result<Response, Error> {
         let request = &call.request;
         let route = self.route(call);
-        let deadline = self.deadline(call.timeout, route);
+        let deadline =
+            if route == Route::Local { self.local().deadline(call.timeout) } else { Deadline::after(call.timeout) };
         // Only what runs here is counted. Other members still serve the clients of a node that is stopping.
-        let counted = if route == Route::Local { Some(self.admit(request, deadline)?) } else { None };
+        let counted = if route == Route::Local { Some(self.local().admit(request, deadline)?) } else { None };
         let mut times = StageTimes::default();
         let mut result = match origin {
             Origin::Client(client, charge) => {
@@ -100,26 +86,8 @@ impl<'a> Service<'a> {
         result
     }
 
-    /// Runs a request for which the forwarder has chosen this node. Its call has passed the gate.
-    async fn run_forwarded(self, request: &Request, timeout: Duration) -> Result<Response, Error> {
-        let deadline = self.deadline(timeout, Route::Local);
-        let counted = self.admit(request, deadline)?;
-        let _stage = stages::enter_at(Stage::Other, deadline.began());
-        let result = self.run_here(request, deadline).await;
-        counted.end(result.as_ref().err());
-        result
-    }
-
-    /// Counts a request that runs on this node, and refuses it if the node is stopping or sick.
-    fn admit(self, request: &Request, deadline: Deadline) -> Result<CountedRequest<'a>, Error> {
-        let counted = self.node.count_request(request, deadline.began());
-        match self.node.admit(request) {
-            Ok(()) => Ok(counted),
-            Err(refusal) => {
-                counted.end(Some(&refusal));
-                Err(refusal)
-            }
-        }
+    fn local(self) -> Local<'a> {
+        Local { node: self.node }
     }
 
     /// Returns the route that a call takes.
@@ -132,11 +100,6 @@ impl<'a> Service<'a> {
             (Request::Query(_), route) => route,
         };
         if route == Route::Node(self.node.config().node) { Route::Local } else { route }
-    }
-
-    fn deadline(self, timeout: Duration, route: Route) -> Deadline {
-        let timeout = if route == Route::Local { timeout.min(self.node.config().timing.request) } else { timeout };
-        Deadline { at: Instant::now() + timeout, timeout }
     }
 
     async fn call_for_client(
@@ -165,7 +128,7 @@ impl<'a> Service<'a> {
         let mut result = match data.op.watch() {
             Some(watch) => Box::pin(client.while_readable(&data.namespace, &watch.range, run())).await?,
             None if data.options.defer != Defer::Never && route == Route::Local => {
-                Box::pin(self.run_or_defer(&client.requester().who, request, deadline)).await
+                Box::pin(self.local().run_or_defer(&client.requester().who, request, deadline)).await
             }
             None => run().await,
         };
@@ -180,16 +143,6 @@ impl<'a> Service<'a> {
             result => permit.end(result.as_ref().err()),
         }
         result
-    }
-
-    /// Runs a write that allows a deferral. Only the node that knows the client defers, because the replay needs the user.
-    async fn run_or_defer(self, user: &Who, request: &Request, deadline: Deadline) -> Result<Response, Error> {
-        let Some(data) = request.data().filter(|_| !matches!(user, Who::Node(_))) else {
-            return self.run_here(request, deadline).await;
-        };
-        let answer =
-            timeout_at(deadline.end(request), self.node.router().call_or_defer(user, data, deadline.at)).await;
-        answer.map_err(|_| late(request, deadline))?.map(Response::Data)
     }
 
     /// Checks and runs a request that is not for data.
@@ -237,7 +190,7 @@ impl<'a> Service<'a> {
         let read = DataRequest::new(name.clone(), Op::Batch { actions: Vec::new() });
         match self.run(&Request::Data(read), Route::Member(None), deadline).await? {
             Response::Data(Answer { outcome: Outcome::Batch(result), .. }) => Ok(result.revision),
-            _ => Err(self.internal("a batch has another answer")),
+            _ => Err(internal(self.node, "a batch has another answer")),
         }
     }
 
@@ -253,8 +206,7 @@ impl<'a> Service<'a> {
         let read = DataRequest::new(name.clone(), Op::Get { key: Bytes::from_static(&[0]) });
         let timeout = QUORUM_WAIT.min(deadline.timeout / 2);
         let read = Request::Data(read);
-        let route = Route::Member(None);
-        match self.run(&read, route, self.deadline(timeout, route)).await {
+        match self.run(&read, Route::Member(None), Deadline::after(timeout)).await {
             Ok(_) => Ok(()),
             Err(error @ (Error::NoQuorum { .. } | Error::NamespaceNotFound { .. })) => Err(error),
             Err(error) => {
@@ -280,7 +232,7 @@ impl<'a> Service<'a> {
     async fn run(self, request: &Request, route: Route, deadline: Deadline) -> Result<Response, Error> {
         let left = || deadline.at.saturating_duration_since(Instant::now());
         match route {
-            Route::Local => self.run_here(request, deadline).await,
+            Route::Local => self.local().run(request, deadline).await,
             // The client would take the wait for a connection for a write that may have run.
             Route::Node(node) if request.is_write() && !self.node.endpoint().peers().hears(node) => {
                 Err(Error::Unavailable {
@@ -297,17 +249,6 @@ impl<'a> Service<'a> {
             // The forwarder has a timer of its own.
             Route::Member(only) => timing::forward(self.node.forwarder()?.send(only, request, left())).await,
         }
-    }
-
-    async fn run_here(self, request: &Request, deadline: Deadline) -> Result<Response, Error> {
-        // Pinned here, so that the timeout does not copy it.
-        let running = pin!(async {
-            match request {
-                Request::Data(data) => self.node.router().call(data, deadline.at).await.map(Response::Data),
-                _ => Box::pin(self.answer(request, deadline)).await,
-            }
-        });
-        timeout_at(deadline.end(request), running).await.unwrap_or_else(|_| Err(late(request, deadline)))
     }
 
     /// Answers a linearizable read from this node's replica, or returns `None` if the forwarder must choose a member. Each
@@ -327,7 +268,7 @@ impl<'a> Service<'a> {
         if !is_member || forwarder.takes_all_reads() {
             return None;
         }
-        let counted = self.admit(request, deadline).ok()?;
+        let counted = self.local().admit(request, deadline).ok()?;
         let answer = timeout(DIRECT_READ, pin!(router.call(data, deadline.at))).await;
         if let Ok(result) = answer {
             counted.end(result.as_ref().err());
@@ -337,18 +278,6 @@ impl<'a> Service<'a> {
         }
         forwarder.note_failed_read();
         None
-    }
-
-    /// Answers a request that needs neither a namespace's data nor the client's name.
-    async fn answer(self, request: &Request, deadline: Deadline) -> Result<Response, Error> {
-        match request {
-            Request::Timestamps(count) => {
-                let first = self.node.router().timestamps(*count, deadline.at).await?;
-                Ok(Response::Timestamps { first })
-            }
-            Request::Query(query) => queries::answer(self.node, query).await,
-            Request::Admin(..) | Request::Data(..) => Err(self.internal("the request has no client")),
-        }
     }
 
     /// Returns one lease or all leases in the namespace of a request.
@@ -364,26 +293,14 @@ impl<'a> Service<'a> {
         let route = if let Route::Member(_) = route { Route::Member(None) } else { route };
         match self.run(&request, route, deadline).await? {
             Response::Data(Answer { outcome: Outcome::Leases { leases, .. }, .. }) => Ok(leases),
-            _ => Err(self.internal("a request for a lease has another answer")),
+            _ => Err(internal(self.node, "a request for a lease has another answer")),
         }
-    }
-
-    fn internal(self, why: &str) -> Error {
-        Error::Internal { node: self.node.config().node, why: why.into() }
     }
 }
 
 /// Returns how long a watch may wait for changes, and `None` for other requests.
 pub(crate) fn hold(request: &Request) -> Option<Duration> {
     Some(Duration::from_millis(request.data()?.op.watch()?.hold_ms.min(limits::WATCH_HOLD_MS).into()))
-}
-
-fn late(request: &Request, deadline: Deadline) -> Error {
-    let after_ms = deadline.timeout.as_millis() as u64;
-    match request.is_write() {
-        true => Error::OutcomeUnknown { why: format!("no confirmation within {}", span(after_ms)) },
-        false => Error::TimedOut { after_ms, why: "the namespace did not answer".into() },
-    }
 }
 
 /// Returns whether a request changes nothing, and its answer has neither keys nor users.

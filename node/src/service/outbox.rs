@@ -24,7 +24,7 @@ impl Service<'_> {
             .await?
         {
             Response::Outbox(page) => Ok(page),
-            _ => Err(self.internal("an outbox has another answer")),
+            _ => Err(super::local::internal(self.node, "an outbox has another answer")),
         };
         if client.requester().rules_cluster() {
             return run(request).await;

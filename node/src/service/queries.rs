@@ -30,7 +30,7 @@ pub(super) async fn answer(node: &Node, query: &Query) -> Result<Response, Error
         Query::Term(name) => Response::Term(node.term_for_peer(name)?),
         Query::RecentRequests(name) => Response::RecentRequests(router.gate().recent_requests(name)),
         Query::Outbox(name, request) => Response::Outbox(router.outbox(name, *request).await?),
-        Query::Whoami => return Err(node.service().internal("the request has no client")),
+        Query::Whoami => return Err(super::local::internal(node, "the request has no client")),
     })
 }
 
