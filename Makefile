@@ -56,8 +56,7 @@ DUET := $(CARGO_TARGET_DIR)/release/duet
 .PHONY: help deps all-deps build release profile demo playground clean clean-playground
 .PHONY: check check-crates fix test test-fast test-programs test-all long-product long-simulations long-tests planted-seeds upgrade-test drill sim chaos model soak
 .PHONY: man static packages dist image manifests deb deb-test
-.PHONY: bench bench-builds bench-kubernetes bench-large bench-nats endurance
-.PHONY: load-program figures bench-switch bench-build bench-etcd bench-etcd-api bench-http bench-redis bench-tenants bench-distant bench-scale bench-shares bench-floor
+.PHONY: bench bench-build load-program endurance
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  %-16s %s\n", $$1, $$2}'
@@ -244,7 +243,7 @@ bench-build: all-deps dist load-program
 	rm -rf $(MEASURED) && mkdir -p $(MEASURED)
 	tar xf "$$(ls -t $(DIST)/duet-*.tar.gz | head -n 1)" -C $(MEASURED) --strip-components=1
 
-# Options: ROUNDS=5, SECONDS=5 for each measurement, CONNECTIONS=1 of Duet's clients, RECORDS=10000000 for bench-scale, and
+# Options: ROUNDS=5, SECONDS=5 for each measurement, CONNECTIONS=1 of Duet's clients, RECORDS=10000000 for `scale`, and
 # SHORT=1 for a quick run whose results have no meaning. The load shares the machine with the measured system, so it always
 # gets one thread.
 MEASURE = TOKIO_WORKER_THREADS=1 DUET_BIN_DIR=$(or $(DUET_BIN_DIR),$(MEASURED)/bin) $(LOAD)/release/duet-benchmark
@@ -253,62 +252,27 @@ ASKED = $(BENCH) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SECONDS),--seconds $(
         $(if $(ONLY),--only "$(ONLY)")
 SIZES = $(addprefix --megabytes ,$(or $(MEGABYTES),$(if $(SHORT),20))) $(addprefix --minutes ,$(or $(MINUTES),$(if $(SHORT),1)))
 
-bench: bench-build ## measures all figures of specs/performance.md, and writes its plot; needs root: BENCH=folder
+# Most benchmarks take the same options. These have their own.
+ARGUMENTS_builds = $(ASKED) --other $(OTHER)
+ARGUMENTS_figures = $(ONLY) $(SIZES)
+ARGUMENTS_floor = $(BENCH)
+ARGUMENTS_switch = $(BENCH) $(if $(SHORT),--short)
+
+bench: bench-build ## measures one benchmark of specs/testing.md, or all of specs/performance.md as root: NAME=etcd BENCH=folder SHORT=1
+ifdef NAME
+	$(MEASURE) $(NAME) $(if $(filter undefined,$(origin ARGUMENTS_$(NAME))),$(ASKED),$(ARGUMENTS_$(NAME)))
+else
 	for name in etcd etcd-api kubernetes http large nats redis scale; do $(MEASURE) $$name $(ASKED) || exit; done
 	$(MEASURE) plot $(BENCH)
-	$(MEASURE) switch $(BENCH) $(if $(SHORT),--short)
+	$(MEASURE) switch $(ARGUMENTS_switch)
 	$(MEASURE) figures failover catch-up restart memory history visible
 	$(MEASURE) figures strong-replica eventual-replica disk-writes steady $(SIZES)
 	$(MEASURE) tenants $(ASKED) --only strong
-
-figures: bench-build ## measures failovers, restarts, idle load and large namespaces: ONLY="failover steady" MEGABYTES=1000 MINUTES=10
-	$(MEASURE) figures $(ONLY) $(SIZES)
+endif
 
 endurance: bench-build ## checks a cluster under load and faults, and plots its resources: MINUTES=60 RATE=500 MEGABYTES=200 SEED=1
 	$(MEASURE) endurance $(BENCH) --minutes $(or $(MINUTES),60) $(if $(RATE),--rate $(RATE)) \
 	 $(if $(MEGABYTES),--megabytes $(MEGABYTES)) $(if $(SEED),--seed $(SEED))
-
-bench-switch: bench-build ## measures how long clients wait during a mode switch: BENCH=folder SHORT=1
-	$(MEASURE) switch $(BENCH) $(if $(SHORT),--short)
-
-bench-builds: bench-build ## compares this build with another one: OTHER=path/of/duetd ONLY=load
-	$(MEASURE) builds $(ASKED) --other $(OTHER)
-
-bench-kubernetes: bench-build ## compares Duet with etcd as the store of a kube-apiserver
-	$(MEASURE) kubernetes $(ASKED)
-
-bench-etcd: bench-build ## compares Duet with etcd under the same load: ROUNDS=5 SECONDS=5 BENCH=folder SHORT=1
-	$(MEASURE) etcd $(ASKED)
-
-bench-etcd-api: bench-build ## compares Duet's etcd API with etcd, with the same client: ETCD=program ONLY=load
-	$(MEASURE) etcd-api $(ASKED)
-
-bench-http: bench-build ## compares the HTTP API with etcd's JSON gateway
-	$(MEASURE) http $(ASKED)
-
-bench-large: bench-build ## compares Duet with etcd, with values of 4 and 64 KiB: ONLY="64 KiB"
-	$(MEASURE) large $(ASKED)
-
-bench-nats: bench-build ## compares Duet with NATS KV: one namespace, a hundred, and two tenants: ONLY=load
-	$(MEASURE) nats $(ASKED)
-
-bench-redis: bench-build ## compares Duet with redis, without and with TLS
-	$(MEASURE) redis $(ASKED)
-
-bench-tenants: bench-build ## measures a quiet tenant and a busy one, alone and together, in Duet and in etcd: ONLY=load
-	$(MEASURE) tenants $(ASKED)
-
-bench-distant: bench-build ## compares Duet with etcd over slow links; needs root: ONLY="80 ms"
-	$(MEASURE) distant $(ASKED)
-
-bench-scale: bench-build ## compares 10 million records with 100,000, and 100 namespaces with one: RECORDS=10000000 ONLY=load
-	$(MEASURE) scale $(ASKED)
-
-bench-shares: bench-build ## shows the busiest driver and thread while 1, 4 and 16 namespaces are written
-	$(MEASURE) shares $(ASKED)
-
-bench-floor: bench-build ## measures the messages and syncs of one request alone, the lower limit for its latency: BENCH=folder
-	$(LOAD)/release/duet-benchmark floor $(BENCH)
 
 clean: ## removes all that make has created: builds, tools, and the playground in this clone
 	@sh tools/clean "$(CARGO_TARGET_DIR)" "$(CACHE)"

@@ -1,5 +1,5 @@
-//! `duet-benchmark`: measures real clusters on this machine, also beside etcd, NATS and redis. `make bench-…` and
-//! `make figures` call it, and `specs/performance.md` has the results. It also contains `make endurance`.
+//! `duet-benchmark`: measures real clusters on this machine, also beside etcd, NATS and redis. `make bench`
+//! calls it, and `specs/performance.md` has the results. It also contains `make endurance`.
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 

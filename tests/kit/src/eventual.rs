@@ -1,22 +1,17 @@
-//! Reports of the members of an eventual namespace, and writers that each use one member.
+//! Reports of the members of an eventual namespace.
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
     time::{Duration, Instant},
 };
 
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
-use duet_client::{Class, Client, NamespaceStatus, Stamp};
-use duet_proto::{Answer, Error, NodeId, Outcome};
-use duet_transport::Tls;
-use tokio::{task::JoinSet, time::sleep};
+use duet_client::{Client, NamespaceStatus, Stamp};
+use duet_proto::{Error, NodeId};
+use tokio::time::sleep;
 
-use super::{Direct, Ledger, PATIENCE, leader::replicas};
+use super::{Direct, PATIENCE, leader::replicas};
 
 /// Waits until all `members` have the same data and the same frontier, owe each other nothing, and
 /// have forgotten all tombstones. Returns their status.
@@ -54,99 +49,6 @@ fn settles<'a>(replicas: impl Iterator<Item = &'a NamespaceStatus>) -> bool {
         }
     }
     true
-}
-
-/// Tasks that each write through one member without a pause. Dropping this ends them.
-pub struct LocalWriters {
-    stop: Arc<AtomicBool>,
-    tasks: JoinSet<Result<()>>,
-}
-
-impl LocalWriters {
-    /// Starts `count` writers for each member. They write new keys and overwrite earlier ones in
-    /// turns.
-    #[must_use]
-    pub fn start(members: &BTreeMap<u32, (String, Tls)>, namespace: &str, ledger: &Ledger, count: usize) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
-        let mut tasks = JoinSet::new();
-        let round = ledger.len();
-        for (node, (address, tls)) in members {
-            for number in 0..count {
-                let writer = Writer {
-                    name: format!("n{node}-r{round}-w{number}"),
-                    address: address.clone(),
-                    tls: tls.clone(),
-                    namespace: namespace.to_owned(),
-                    ledger: ledger.clone(),
-                };
-                tasks.spawn(writer.write(stop.clone()));
-            }
-        }
-        LocalWriters { stop, tasks }
-    }
-
-    /// Lets each writer complete its current write.
-    ///
-    /// # Errors
-    /// If a writer got an error that no fault explains.
-    pub async fn finish(mut self) -> Result<()> {
-        self.stop.store(true, Relaxed);
-        while let Some(ended) = self.tasks.join_next().await {
-            ended??;
-        }
-        Ok(())
-    }
-}
-
-struct Writer {
-    name: String,
-    address: String,
-    tls: Tls,
-    namespace: String,
-    ledger: Ledger,
-}
-
-impl Writer {
-    async fn write(self, stop: Arc<AtomicBool>) -> Result<()> {
-        let mut last: BTreeMap<String, Stamp> = BTreeMap::new();
-        let mut direct = None;
-        for number in 0_usize.. {
-            if stop.load(Relaxed) {
-                break;
-            }
-            let Some(line) = &mut direct else {
-                direct = Direct::connect(&self.address, self.tls.clone()).await.ok();
-                if direct.is_none() {
-                    sleep(Duration::from_millis(20)).await;
-                }
-                continue;
-            };
-            let older = last.keys().nth((number * 7) % last.len().max(1)).cloned();
-            let key = older.filter(|_| number % 2 == 1).unwrap_or_else(|| format!("{}-{number:06}", self.name));
-            let value = Bytes::from(format!("{}#{number}", self.name));
-            let outcome = match line.put(&self.namespace, &key, value.clone()).await {
-                Ok(Ok(Answer { outcome: Outcome::Written(stamp), .. })) => Ok(stamp),
-                Ok(Ok(other)) => bail!("{key}: {other:?}"),
-                Ok(Err(error)) => Err(error.class()),
-                // The connection has ended before the answer, so the outcome is unknown.
-                Err(_) => {
-                    direct = None;
-                    Err(Class::Unknown)
-                }
-            };
-            match outcome {
-                Ok(stamp) => {
-                    let before = last.insert(key.clone(), stamp);
-                    ensure!(before.is_none_or(|before| before < stamp), "{key}: {stamp} over {before:?}");
-                }
-                Err(Class::Unknown) => drop(last.remove(&key)),
-                Err(Class::Retry) => sleep(Duration::from_millis(5)).await,
-                Err(class) => bail!("{key}: an error of the class {class:?}"),
-            }
-            self.ledger.note(&key, value, outcome);
-        }
-        Ok(())
-    }
 }
 
 /// Waits until one member returns a value of `key` for which `enough` is true.

@@ -3,10 +3,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -15,7 +12,7 @@ use bytes::Bytes;
 use duet_client::{Class, ClientError, Namespace, Stamp};
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{sync::watch, task::JoinSet, time::timeout};
+use tokio::{sync::watch, time::timeout};
 
 use super::PATIENCE;
 
@@ -202,73 +199,6 @@ pub async fn retry_until_answered<T>(ask: impl AsyncFn() -> Result<T, ClientErro
             Err(error) => return Err(error.into()),
         }
     }
-}
-
-/// Tasks that write without a pause. Dropping this ends them at once.
-pub struct Writers {
-    ledger: Ledger,
-    stop: Arc<AtomicBool>,
-    tasks: JoinSet<Result<()>>,
-}
-
-impl Writers {
-    /// Starts `count` writers. They write new keys and overwrite earlier ones in turns.
-    #[must_use]
-    pub fn start(namespace: &Namespace, ledger: &Ledger, count: usize) -> Writers {
-        let stop: Arc<AtomicBool> = Arc::default();
-        let mut tasks = JoinSet::new();
-        // Writers of the same ledger that start later must use other keys.
-        let first = ledger.keys().len();
-        for writer in 0..count {
-            let namespace = namespace.clone();
-            let ledger = ledger.clone();
-            let stop = stop.clone();
-            tasks.spawn(async move { write(&format!("w{first}-{writer}"), &namespace, &ledger, &stop).await });
-        }
-        Writers { ledger: ledger.clone(), stop, tasks }
-    }
-
-    /// Lets each writer complete its current write, and returns the number of writes by outcome.
-    ///
-    /// # Errors
-    /// If a writer got an error that no fault explains.
-    pub async fn finish(mut self) -> Result<Tally> {
-        self.stop.store(true, Relaxed);
-        while let Some(ended) = self.tasks.join_next().await {
-            ended??;
-        }
-        Ok(self.ledger.tally())
-    }
-}
-
-async fn write(name: &str, namespace: &Namespace, ledger: &Ledger, stop: &AtomicBool) -> Result<()> {
-    let mut last: BTreeMap<String, Stamp> = BTreeMap::new();
-    for number in 0_u64.. {
-        if stop.load(Relaxed) {
-            break;
-        }
-        // Overwrites one of this writer's keys. The stride visits all of them.
-        let older = last.keys().nth((number as usize * 7) % last.len().max(1)).cloned();
-        let key = older.filter(|_| number % 2 == 1).unwrap_or_else(|| format!("{name}-{number:06}"));
-        match ledger.put(namespace, &key, format!("{name}#{number}").into()).await {
-            Ok(stamp) => {
-                let before = last.insert(key.clone(), stamp);
-                ensure!(
-                    before.is_none_or(|before| before < stamp),
-                    "{key}: {stamp} was written over the later version {before:?}"
-                );
-            }
-            // The write may still take effect, so this key is not written again.
-            Err(error) if error.class() == Class::Unknown => drop(last.remove(&key)),
-            Err(error) if error.class() == Class::Retry => {}
-            // The leader's disk may be full. The write was refused.
-            Err(ClientError::Cluster(duet_client::Error::DiskFull { .. })) => {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-            Err(error) => bail!("{key}: {error:?}"),
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Real processes: `duetd` with real RocksDB, real sockets, and real signals.
+//! The kit of all tests and benchmarks. The first part serves real processes: `duetd` with real RocksDB, real sockets, and
+//! real signals.
 //!
 //! ```text
 //! Cluster   starts, kills, pauses, stops and revives daemons
@@ -10,6 +11,8 @@
 //! EtcdApi   servers for programs with etcd clients: Duet, or etcd itself
 //! Direct    a connection to one node, for that node's own answers
 //! ```
+//!
+//! The simulation shares the rest: [`ways`] has a client for each way in, and [`checker`] judges histories.
 //!
 //! The programs under test are those of `make build`; see [`binary`]. Everything listens
 //! on loopback or on addresses of network namespaces that a test creates. Each of these types ends its own processes
@@ -35,6 +38,8 @@ mod stop;
 mod switch;
 mod tools;
 mod wait;
+pub mod ways;
+mod writers;
 
 use std::time::Duration;
 
@@ -43,10 +48,10 @@ pub use conflict::contest;
 pub use direct::{Answered, Direct};
 pub use disk::Disk;
 pub use etcd::{EtcdApi, etcd_program, get, post};
-pub use eventual::{LocalWriters, settled, shown, status_of};
+pub use eventual::{settled, shown, status_of};
 pub use kubernetes::{KUBE_TOKEN, kube_apiserver};
 pub use leader::{converged, leader};
-pub use ledger::{Ledger, Tally, Writers, retry_until_answered};
+pub use ledger::{Ledger, Tally, retry_until_answered};
 pub use link::Link;
 pub use port::Port;
 pub use programs::{binary, root, test_binary};
@@ -55,6 +60,7 @@ pub use stop::unless_stopped;
 pub use switch::{SwitchInProgress, agreed};
 pub use tools::{go_program, installed, libraries, node_script, tools};
 pub use wait::{until, until_some};
+pub use writers::Writers;
 
 /// The time after which a test gives up waiting for an event.
 pub const PATIENCE: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! The comparisons, such as `make bench-etcd SHORT=1`, measure what they promise. The tests do not
+//! The comparisons, such as `make bench NAME=etcd SHORT=1`, measure what they promise. The tests do not
 //! judge the results.
 
 use std::{

@@ -28,8 +28,8 @@ fn a_minute_with_each_fault_loses_nothing() -> Result<()> {
         ensure!(faults.iter().any(|fault| fault["kind"] == kind), "there was no {kind}");
     }
 
-    // Porcupine draws only the histories that it rejects.
-    ensure!(results.join("control.html").exists(), "the control was not rejected");
+    // Only rejected histories are saved.
+    ensure!(results.join("control.txt").exists(), "the control was not rejected");
 
     // The resources were sampled and plotted.
     let usage = &document["samples"][0]["nodes"]["1"];

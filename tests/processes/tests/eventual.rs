@@ -2,7 +2,6 @@
 //! absence of a member, and a damaged record.
 
 use std::{
-    collections::BTreeMap,
     fs,
     time::{Duration, Instant},
 };
@@ -11,10 +10,8 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use duet_client::{Class, Client, Namespace, NewNamespace};
 use duet_engine_eventual::{Config, Replica};
-use duet_kit::{
-    Cluster, Layout, Ledger, LocalWriters, PATIENCE, Relays, Writers, retry_until_answered, settled, shown, status_of,
-};
-use duet_proto::{Boot, Consistency, Epoch, Error, NamespaceId, NodeId, Role, Stamp};
+use duet_kit::{Cluster, Layout, Ledger, PATIENCE, Relays, Writers, retry_until_answered, settled, shown, status_of};
+use duet_proto::{Boot, Consistency, Epoch, Error, NamespaceId, NodeId, Stamp};
 use duet_store::{
     Batch, Family, Store, View, layout,
     rocks::{RocksOptions, RocksStore},
@@ -38,11 +35,6 @@ async fn open(cluster: &mut Cluster, copies: u32) -> Result<(Client, Namespace)>
 }
 
 /// Returns the addresses and certificates for writers that each use one node.
-fn members(cluster: &mut Cluster, nodes: &[u32]) -> Result<BTreeMap<u32, (String, duet_client::Tls)>> {
-    let member = |node: &u32| Ok((*node, (cluster.address(*node)?, cluster.client_tls("writer", Role::Client)?)));
-    nodes.iter().map(member).collect()
-}
-
 /// Both sides of a partition accept writes of an eventual namespace, and only one side those of a
 /// strong one. After it heals, all members have all writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -62,8 +54,7 @@ async fn both_sides_of_a_partition() -> Result<()> {
             let mut direct = cluster.direct(lonely).await?;
             without_a_quorum(&mut direct).await?;
 
-            let everyone = members(cluster, &[1, 2, 3])?;
-            let writers = LocalWriters::start(&everyone, EVENTS, &ledger, 2);
+            let writers = Writers::on_members(cluster, &[1, 2, 3], EVENTS, &ledger, 2)?;
             ledger.progress(300).await.context("all sides take writes")?;
             let other = 1 + lonely % 3;
             let mut far = cluster.direct(other).await?;
@@ -140,8 +131,7 @@ async fn kills_during_anti_entropy() -> Result<()> {
         Cluster::with(Layout::local(3), async |cluster| {
             let (client, namespace) = open(cluster, copies).await?;
             let ledger = Ledger::new();
-            let everyone = members(cluster, &[1, 2, 3])?;
-            let writers = LocalWriters::start(&everyone, EVENTS, &ledger, 2);
+            let writers = Writers::on_members(cluster, &[1, 2, 3], EVENTS, &ledger, 2)?;
             for round in 0..6 {
                 let victim = rand::rng().random_range(1..=3);
                 cluster.kill(victim)?;

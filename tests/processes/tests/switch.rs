@@ -1,18 +1,15 @@
 //! Real daemons whose namespaces are switched while clients write. Nodes are killed at each step of
 //! both directions, cut off in each phase, or left out.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use duet_client::{Client, Mode, Namespace, NewNamespace};
 use duet_kit::{
-    Cluster, Layout, Ledger, LocalWriters, PATIENCE, Relays, SwitchInProgress, Writers, agreed, leader,
-    retry_until_answered, settled,
+    Cluster, Layout, Ledger, PATIENCE, Relays, SwitchInProgress, Writers, agreed, leader, retry_until_answered,
+    settled,
 };
-use duet_proto::{Consistency, Role};
+use duet_proto::Consistency;
 
 /// The namespace of every test here.
 const NAMESPACE: &str = "orders";
@@ -125,12 +122,8 @@ async fn cut_off_in_each_phase() -> Result<()> {
     Cluster::with(relays.layout(), async |cluster| {
         let (client, namespace) = open(cluster, 2).await?;
         let ledger = Ledger::new();
-        let mut members = BTreeMap::new();
-        for id in cluster.ids() {
-            members.insert(id, (cluster.address(id)?, cluster.client_tls("writer", Role::Client)?));
-        }
-        // Some of the writers use the node that is cut off. The others must be able to continue.
-        let writers = LocalWriters::start(&members, NAMESPACE, &ledger, 2);
+        let nodes = Vec::from_iter(cluster.ids());
+        let writers = Writers::on_members(cluster, &nodes, NAMESPACE, &ledger, 2)?;
         let phases = [
             (Mode::Strong, "switch.gathering"),
             (Mode::Eventual, "switch.seal_proposed"),

@@ -1,4 +1,4 @@
-//! `make bench-builds`: compares two builds of `duetd`. Each has a cluster, and both get their load from this program.
+//! `make bench NAME=builds`: compares two builds of `duetd`. Each has a cluster, and both get their load from this program.
 //!
 //! The speed of a shared machine changes within seconds, by more than two builds differ. So both clusters are loaded at the same
 //! time, and the figure is the processor time for a request.

@@ -1,4 +1,4 @@
-//! `make bench-distant`: Duet beside etcd, each with three nodes over the same slow links. Duet has its default settings.
+//! `make bench NAME=distant`: Duet beside etcd, each with three nodes over the same slow links. Duet has its default settings.
 //! etcd gets a heartbeat for each round trip and an election timeout of ten, as its guide to tuning advises.
 
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! `make bench-etcd`: compares strong namespaces with etcd, on three nodes each, under the same
+//! `make bench NAME=etcd`: compares strong namespaces with etcd, on three nodes each, under the same
 //! load.
 
 use anyhow::Result;

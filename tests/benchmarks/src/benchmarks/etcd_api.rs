@@ -1,4 +1,4 @@
-//! `make bench-etcd-api`: compares etcd's API of Duet with etcd, on three nodes each, through the same
+//! `make bench NAME=etcd-api`: compares etcd's API of Duet with etcd, on three nodes each, through the same
 //! client and under the same load.
 
 use anyhow::Result;

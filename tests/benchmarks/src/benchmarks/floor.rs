@@ -1,4 +1,4 @@
-//! `make bench-floor`: measures the messages and disk syncs of one request alone, without any other
+//! `make bench NAME=floor`: measures the messages and disk syncs of one request alone, without any other
 //! work.
 //!
 //! Threads play a client, a leader and two followers. They send the same messages, 400 bytes over

@@ -1,4 +1,4 @@
-//! `make bench-http`: compares the HTTP API with etcd's JSON gateway, on three nodes each. Every client has a connection of
+//! `make bench NAME=http`: compares the HTTP API with etcd's JSON gateway, on three nodes each. Every client has a connection of
 //! its own, without TLS.
 
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! `make bench-kubernetes`: compares Duet with etcd as the store of a real kube-apiserver, with the load of 5,000 nodes.
+//! `make bench NAME=kubernetes`: compares Duet with etcd as the store of a real kube-apiserver, with the load of 5,000 nodes.
 //!
 //! The API server needs more processor time than either store. So the rates differ little, and the figures include the
 //! processor time of the stores.

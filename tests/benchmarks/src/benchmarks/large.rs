@@ -1,4 +1,4 @@
-//! `make bench-large`: compares strong namespaces with etcd, with values of 4 and 64 KiB.
+//! `make bench NAME=large`: compares strong namespaces with etcd, with values of 4 and 64 KiB.
 
 use anyhow::Result;
 use duet_bench::{Load, Workload};

@@ -1,4 +1,4 @@
-//! `make bench-nats`: compares strong namespaces with the buckets of NATS KV, which also have a Raft group each.
+//! `make bench NAME=nats`: compares strong namespaces with the buckets of NATS KV, which also have a Raft group each.
 //!
 //! Each load gets new clusters, so that the idle groups of one load do not slow the next.
 
@@ -60,7 +60,7 @@ async fn measure_puts(options: &Options, samples: &mut Samples, puts: &Puts) -> 
     samples.take(options.rounds, &[Case { name: puts.name, sides }]).await
 }
 
-/// Runs the loads of `make bench-tenants`. In NATS, each tenant has an account with one bucket.
+/// Runs the loads of `make bench NAME=tenants`. In NATS, each tenant has an account with one bucket.
 async fn measure_tenants(options: &Options, samples: &mut Samples) -> Result<()> {
     let mut nats = Nats::start(&[QUIET, BUSY])?;
     let mut nodes = Nodes::start(1).await?;

@@ -1,4 +1,4 @@
-//! `make bench-redis`: compares eventual namespaces, where one synced copy acknowledges a write,
+//! `make bench NAME=redis`: compares eventual namespaces, where one synced copy acknowledges a write,
 //! with redis. The primary of redis syncs every write and has two replicas, with TLS and without. Counters and a
 //! large set are compared with those of redis, and with Duet's own puts.
 

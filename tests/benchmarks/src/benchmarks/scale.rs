@@ -1,4 +1,4 @@
-//! `make bench-scale`: compares large and small clusters of Duet.
+//! `make bench NAME=scale`: compares large and small clusters of Duet.
 //!
 //! It compares ten million records with a hundred thousand, in clusters of their own, because a
 //! node keeps all namespaces in one store. It also compares writes to a hundred namespaces with

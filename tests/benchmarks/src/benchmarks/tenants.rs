@@ -1,4 +1,4 @@
-//! `make bench-tenants`: measures the latency of a quiet tenant and the rate of one that sends all it can, each alone and
+//! `make bench NAME=tenants`: measures the latency of a quiet tenant and the rate of one that sends all it can, each alone and
 //! beside the other. In Duet, each has a namespace. In etcd, they share the one that it has.
 
 use anyhow::Result;

@@ -12,6 +12,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use bytes::{Bytes, BytesMut};
+use duet_client::Class;
 use duet_etcd::{
     Batched,
     wire::etcdserverpb::{
@@ -20,6 +21,7 @@ use duet_etcd::{
         watch_request::RequestUnion,
     },
 };
+use duet_kit::ways;
 use futures::{StreamExt, stream};
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
@@ -30,7 +32,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tonic::{
-    Code, Request, Status, Streaming,
+    Request, Streaming,
     codegen::http::{Uri, uri::Authority},
     metadata::AsciiMetadataValue,
     transport::{Channel, Endpoint},
@@ -75,7 +77,7 @@ impl Connection {
         Ok(connections)
     }
 
-    pub(super) fn channel(&self) -> Channel {
+    pub(crate) fn channel(&self) -> Channel {
         self.0.clone()
     }
 
@@ -123,13 +125,13 @@ impl Connection {
 
 impl Target for Connection {
     async fn put(&self, key: Bytes, value: Bytes) -> Result<(), Failure> {
-        self.kv().put(PutRequest { key, value, ..PutRequest::default() }).await.map_err(failure)?;
+        self.kv().put(PutRequest { key, value, ..PutRequest::default() }).await.map_err(counted)?;
         Ok(())
     }
 
     /// Reads linearizably, which is the default of etcd.
     async fn get(&self, key: Bytes) -> Result<bool, Failure> {
-        let found = self.kv().range(RangeRequest { key, ..RangeRequest::default() }).await.map_err(failure)?;
+        let found = self.kv().range(RangeRequest { key, ..RangeRequest::default() }).await.map_err(counted)?;
         Ok(!found.into_inner().kvs.is_empty())
     }
 
@@ -138,19 +140,15 @@ impl Target for Connection {
             request: Some(Operation::RequestPut(PutRequest { key, value, ..PutRequest::default() })),
         };
         let success = entries.into_iter().map(put).collect();
-        self.kv().txn(TxnRequest { success, ..TxnRequest::default() }).await.map_err(failure)?;
+        self.kv().txn(TxnRequest { success, ..TxnRequest::default() }).await.map_err(counted)?;
         Ok(())
     }
 }
 
-pub(crate) fn failure(status: Status) -> Failure {
-    let code = format!("{:?}", status.code()).to_lowercase();
-    match status.code() {
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => Failure::unknown(code),
-        // The client also reports some broken connections with this code.
-        Code::Internal => Failure::unknown("internal_or_broken"),
-        _ => Failure::refused(code),
-    }
+/// Returns a failure as the load generator counts it. After a fatal one, a write may have run, too.
+pub(crate) fn counted(failure: impl Into<ways::Failure>) -> Failure {
+    let ways::Failure { class, code, .. } = failure.into();
+    Failure { code: code.into(), unknown: matches!(class, Class::Unknown | Class::Fatal) }
 }
 
 /// Objects that are listed as Kubernetes does: in pages, all as of the revision of the first page.
@@ -176,7 +174,7 @@ impl Target for Objects {
         };
         let (mut listed, mut all) = (0, None);
         loop {
-            let page = self.0.kv().range(request.clone()).await.map_err(failure)?.into_inner();
+            let page = self.0.kv().range(request.clone()).await.map_err(counted)?.into_inner();
             listed += page.kvs.len() as u64;
             let all = *all.get_or_insert(page.count.cast_unsigned());
             match page.kvs.last() {

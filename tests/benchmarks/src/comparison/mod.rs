@@ -16,7 +16,6 @@ mod http;
 mod idle;
 mod kubernetes;
 mod nats;
-mod nats_client;
 mod redis;
 mod server;
 mod shares;
@@ -31,7 +30,7 @@ use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-pub(crate) use api::{Connection, Objects, Watched, failure as etcd_failure};
+pub(crate) use api::{Connection, Objects, Watched, counted};
 pub(crate) use clusters::Nodes;
 pub(crate) use etcd::Etcd;
 pub(crate) use figures::{Bound, Figure, Of, median, thousands};
@@ -65,13 +64,13 @@ pub(crate) struct Options {
     /// Number of keys, except where different numbers are compared
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keys: u64,
-    /// Number of records in the large namespace of bench-scale; a tenth of them are in the set of bench-redis
+    /// Number of records in the large namespace of scale; a tenth of them are in the set of redis
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) records: u64,
     /// Number of Duet connections that share the load; each is a session of its own
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(crate) connections: u32,
-    /// Only the loads of bench-builds, bench-distant, bench-etcd-api, bench-large, bench-nats, bench-redis, bench-scale or bench-tenants whose names contain this text
+    /// Only the loads of builds, distant, etcd-api, large, nats, redis, scale or tenants whose names contain this text
     #[arg(long)]
     pub(crate) only: Option<String>,
     /// Run a quick check: one round of one second each, with few keys

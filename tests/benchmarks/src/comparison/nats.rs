@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fs, process::Command, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
+use async_nats::{Client, ConnectOptions};
 use bytes::Bytes;
 use duet_bench::{Failure, Target};
 use duet_kit::{Port, go_program};
@@ -11,10 +12,12 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use super::{nats_client::NatsClient, server::Server};
+use super::server::Server;
 
 /// The code of the error "no message found".
 const NOT_FOUND: u32 = 10037;
+/// The time limit of a request, as for the clients of Duet in a comparison.
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Without a leader, a server may ignore a request to create a bucket. The request is repeated after this time.
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 
@@ -81,15 +84,21 @@ impl Nats {
 
         let first = self.ports[0].clients.address();
         let create = async || {
-            let client = NatsClient::connect(&first, account).await?;
-            let reply = timeout(RETRY_AFTER, client.request(&subject, config.to_string().as_bytes())).await??;
-            let reply: Value = serde_json::from_slice(&reply)?;
+            let client = connect(&first, account).await?;
+            let reply = timeout(RETRY_AFTER, client.request(subject.clone(), config.to_string().into())).await??;
+            let reply: Value = serde_json::from_slice(&reply.payload)?;
             ensure!(reply["config"]["num_replicas"] == 3, "the bucket {name} was not created: {reply}");
             Ok(reply["cluster"]["leader"].as_str().context("the bucket has no leader")?.parse::<usize>()?)
         };
         let leader = self.servers[0].until(create).await?;
         Ok(BucketAddress { account, name: name.into(), leader: self.ports[leader].clients.address() })
     }
+}
+
+/// Connects to one server, as a user whose password is its name.
+async fn connect(address: &str, user: &str) -> Result<Client> {
+    let options = ConnectOptions::with_user_and_password(user.into(), user.into());
+    Ok(options.request_timeout(Some(TIMEOUT)).ignore_discovered_servers().connect(address).await?)
 }
 
 /// The way to a bucket.
@@ -103,19 +112,19 @@ pub(crate) struct BucketAddress {
 /// A bucket, through a connection to its first leader.
 #[derive(Clone)]
 pub(crate) struct Bucket {
-    client: Arc<NatsClient>,
+    client: Client,
     name: Arc<str>,
 }
 
 impl Bucket {
     /// Opens buckets of one account. Like a client of Duet, they share one connection to each server.
     pub(crate) async fn open_all(addresses: &[BucketAddress]) -> Result<Vec<Bucket>> {
-        let mut clients: BTreeMap<&String, Arc<NatsClient>> = BTreeMap::new();
+        let mut clients: BTreeMap<&String, Client> = BTreeMap::new();
         let mut buckets = Vec::new();
         for BucketAddress { account, name, leader } in addresses {
             let client = match clients.get(leader) {
                 Some(client) => client.clone(),
-                None => Arc::new(NatsClient::connect(leader, account).await?),
+                None => connect(leader, account).await?,
             };
             clients.insert(leader, client.clone());
             buckets.push(Bucket { client, name: name.clone() });
@@ -127,15 +136,16 @@ impl Bucket {
         format!("$KV.{}.{}", self.name, String::from_utf8_lossy(key))
     }
 
-    async fn request(&self, subject: &str, payload: &[u8]) -> Result<Reply, Failure> {
-        let reply = self.client.request(subject, payload).await?;
-        serde_json::from_slice(&reply).map_err(|_| Failure::unknown("unexpected"))
+    async fn request(&self, subject: String, payload: Bytes) -> Result<Reply, Failure> {
+        let reply = self.client.request(subject, payload).await;
+        let reply = reply.map_err(|error| Failure::unknown(error.kind().to_string()))?;
+        serde_json::from_slice(&reply.payload).map_err(|_| Failure::unknown("unexpected"))
     }
 }
 
 impl Target for Bucket {
     async fn put(&self, key: Bytes, value: Bytes) -> Result<(), Failure> {
-        match self.request(&self.subject(&key), &value).await? {
+        match self.request(self.subject(&key), value).await? {
             Reply { error: Some(error), .. } => Err(Failure::unknown(error.description)),
             Reply { seq: Some(_), .. } => Ok(()),
             _ => Err(Failure::unknown("unexpected")),
@@ -146,7 +156,7 @@ impl Target for Bucket {
     async fn get(&self, key: Bytes) -> Result<bool, Failure> {
         let subject = format!("$JS.API.STREAM.MSG.GET.KV_{}", self.name);
         let query = json!({ "last_by_subj": self.subject(&key) }).to_string();
-        match self.request(&subject, query.as_bytes()).await?.error {
+        match self.request(subject, query.into()).await?.error {
             None => Ok(true),
             Some(error) if error.err_code == NOT_FOUND => Ok(false),
             Some(error) => Err(Failure::refused(error.description)),

@@ -1,7 +1,7 @@
 //! `make endurance`: runs four nodes for a long time, under a constant load and under faults.
 //!
 //! ```text
-//! faults ─▶ Testbed ◀─ registers   contested strong keys; Porcupine judges each History
+//! faults ─▶ Testbed ◀─ registers   contested strong keys; the checker judges each History
 //!              │    ◀─ values      values of 4 KiB; each is read before it is replaced
 //!              │    ◀─ typed       counters, sets and maps
 //!              │    ◀─ expiring    TTLs, leases and locks
@@ -27,7 +27,7 @@ mod way;
 use std::{
     fmt::Display,
     fs,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -39,7 +39,6 @@ use tokio::{task::JoinSet, time::sleep};
 
 use self::{
     faults::Faults,
-    history::Porcupine,
     progress::{Progress, Stage},
     samples::Samples,
     testbed::{NAMESPACES, REPLICAS, STRONG, Testbed},
@@ -77,15 +76,14 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     fs::create_dir_all(&folder)?;
     println!("seed {seed}; the results go to {}", folder.display());
 
-    let porcupine = Porcupine::build(&folder)?;
     let mut testbed = unless_stopped(Testbed::start()).await?;
     let progress = Arc::new(Progress::new()?);
     let samples = Samples::default();
     let mut faults = Faults::new(seed, Duration::from_secs(60 * args.minutes));
 
     let outcome = unless_stopped(async {
-        registers::control(&testbed, &porcupine).await?;
-        let mut tasks = start_workloads(&args, &testbed, &progress, porcupine)?;
+        registers::control(&testbed, &folder).await?;
+        let mut tasks = start_workloads(&args, &testbed, &progress, &folder)?;
         tasks.spawn(samples.clone().collect(testbed.processes(), progress.clone()));
         tokio::try_join!(lead(&mut testbed, &mut faults, &progress), join(tasks))?;
         testbed.check_running()
@@ -127,7 +125,7 @@ fn start_workloads(
     args: &Args,
     testbed: &Testbed,
     progress: &Arc<Progress>,
-    porcupine: Porcupine,
+    folder: &Path,
 ) -> Result<JoinSet<Result<()>>> {
     let writers = NAMESPACES.len() * CLIENTS.len();
     let period = Duration::from_secs(writers as u64) / args.rate;
@@ -157,7 +155,7 @@ fn start_workloads(
         }
     }
 
-    let registers = registers::Registers::new(testbed, progress, porcupine)?;
+    let registers = registers::Registers::new(testbed, progress, folder)?;
     tasks.spawn(registers.run());
     Ok(tasks)
 }

@@ -1,22 +1,27 @@
-//! Clients of all protocols contest one strong key. When its history is full, Porcupine judges it, and a new key follows.
+//! Clients of all protocols contest one strong key. When its history is full, the checker judges it, and a new key follows.
 //!
 //! A late write can only change its own key, so each history can be judged alone.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::{Result, ensure};
 use duet_client::{Consistency, KeyRange, Namespace, NodeId};
+use duet_kit::checker::{Expected, Step};
 use futures::future::join_all;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::{
     CLIENTS,
-    history::{Action, History, Porcupine},
+    history::{History, KEY},
     insist,
     progress::{Activity, Progress},
     testbed::{STRONG, Testbed},
-    way::{ABSENT, Found, Way, number_of, value},
+    way::{Found, VALUES, Way},
 };
 
 const PREFIX: &str = "registers/";
@@ -27,17 +32,23 @@ pub(super) struct Registers {
     namespace: Namespace,
     contenders: Vec<Contender>,
     progress: Arc<Progress>,
-    porcupine: Porcupine,
+    /// The file for a history that is not linearizable.
+    violation: PathBuf,
 }
 
 impl Registers {
-    pub(super) fn new(testbed: &Testbed, progress: &Arc<Progress>, porcupine: Porcupine) -> Result<Registers> {
+    pub(super) fn new(testbed: &Testbed, progress: &Arc<Progress>, folder: &Path) -> Result<Registers> {
         let mut contenders = Vec::new();
         for (id, way) in testbed.ways(STRONG, &CLIENTS)?.into_iter().enumerate() {
             let activity = progress.activity(format!("{way}: registers"));
             contenders.push(Contender { id, way, activity, rng: ChaCha8Rng::seed_from_u64(id as u64) });
         }
-        Ok(Registers { namespace: testbed.session(STRONG)?, contenders, progress: progress.clone(), porcupine })
+        Ok(Registers {
+            namespace: testbed.session(STRONG)?,
+            contenders,
+            progress: progress.clone(),
+            violation: folder.join("violation.txt"),
+        })
     }
 
     pub(super) async fn run(mut self) -> Result<()> {
@@ -48,8 +59,8 @@ impl Registers {
             join_all(self.contenders.iter_mut().map(|contender| contender.contest(&key, &history))).await;
             record_read(&self.namespace, &key, &history).await?;
 
-            let accepted = self.porcupine.accepts("violation", &history).await?;
-            ensure!(accepted, "the history of {key} is not linearizable; see violation.html");
+            let accepted = history.is_linearizable(&self.violation).await?;
+            ensure!(accepted, "the history of {key} is not linearizable; see violation.txt");
             judged += 1;
 
             // This delete may arrive late, so its range must not contain the next key.
@@ -57,36 +68,37 @@ impl Registers {
             insist("judged keys are deleted", || self.namespace.delete_range(judged_keys.clone())).await?;
         }
 
-        println!("Porcupine has accepted {judged} histories.");
+        println!("The checker has accepted {judged} histories.");
         join_all(self.contenders.iter().map(|contender| contender.activity.finish())).await;
         Ok(())
     }
 }
 
 /// Shows that the checker can fail: it must reject a local read on a node that has missed a write.
-pub(super) async fn control(testbed: &Testbed, porcupine: &Porcupine) -> Result<()> {
-    const KEY: &str = "control";
+pub(super) async fn control(testbed: &Testbed, folder: &Path) -> Result<()> {
+    const CONTROL: &str = "control";
     const CUT_OFF: u32 = 3;
     let namespace = testbed.session(STRONG)?;
     let local = namespace.consistency(Consistency::Local).on(NodeId(CUT_OFF));
     let history = History::new();
+    let file = folder.join("control.txt");
 
-    record_put(&namespace, KEY, 1, &history).await?;
+    record_put(&namespace, CONTROL, 1, &history).await?;
     insist("the first value reaches the node", || async {
-        ensure!(local.get(KEY).await?.is_some(), "the key is absent");
+        ensure!(local.get(CONTROL).await?.is_some(), "the key is absent");
         Ok(())
     })
     .await?;
 
     testbed.relays().split(&[CUT_OFF]);
-    record_put(&namespace, KEY, 2, &history).await?;
-    record_read(&namespace, KEY, &history).await?;
-    ensure!(porcupine.accepts("control", &history).await?, "the control is not linearizable before its local read");
+    record_put(&namespace, CONTROL, 2, &history).await?;
+    record_read(&namespace, CONTROL, &history).await?;
+    ensure!(history.is_linearizable(&file).await?, "the control is not linearizable before its local read");
 
-    record_read(&local, KEY, &history).await?;
+    record_read(&local, CONTROL, &history).await?;
     testbed.relays().heal();
-    ensure!(!porcupine.accepts("control", &history).await?, "Porcupine has accepted a local read of a cut-off node");
-    println!("Porcupine has rejected the control with a local read, as it must.");
+    ensure!(!history.is_linearizable(&file).await?, "the checker has accepted a local read of a cut-off node");
+    println!("The checker has rejected the control with a local read, as it must.");
     Ok(())
 }
 
@@ -116,8 +128,7 @@ impl Contender {
     async fn read(&mut self, key: &str, history: &History) -> Option<Found> {
         let called = history.now();
         let found = self.activity.count(self.way.get(key).await).ok()?;
-        let value = found.as_ref().map_or(ABSENT, |found| found.number);
-        history.answered(self.id, called, Action::Get { value });
+        history.answered(self.id, called, Step::read(KEY, found.as_ref().map(|found| found.number)));
         found
     }
 
@@ -128,13 +139,13 @@ impl Contender {
             None => self.way.put(key, value).await.map(|()| true),
         };
 
-        let action = |held| match &expected {
-            Some(found) => Action::Swap { expected: found.number, value, held },
-            None => Action::Put { value },
+        let step = |held| match &expected {
+            Some(found) => Step::compare_and_set(KEY, Expected::Value(found.number), Some(value), held),
+            None => Step::write(KEY, Some(value)),
         };
         match self.activity.count(outcome) {
-            Ok(held) => history.answered(self.id, called, action(Some(held))),
-            Err(failure) if failure.unknown => history.unknown(self.id, called, action(None)),
+            Ok(held) => history.answered(self.id, called, step(Some(held))),
+            Err(failure) if failure.unknown => history.unknown(self.id, called, step(None)),
             // A refused write is not in the history, so a read of its value is a violation.
             Err(_) => {}
         }
@@ -143,15 +154,15 @@ impl Contender {
 
 async fn record_put(namespace: &Namespace, key: &str, number: u64, history: &History) -> Result<()> {
     let called = history.now();
-    insist("a put is acknowledged", || namespace.put(key.to_owned(), value(number))).await?;
-    history.answered(CLIENTS.len(), called, Action::Put { value: number });
+    insist("a put is acknowledged", || namespace.put(key.to_owned(), VALUES.bytes(number))).await?;
+    history.answered(CLIENTS.len(), called, Step::write(KEY, Some(number)));
     Ok(())
 }
 
 async fn record_read(namespace: &Namespace, key: &str, history: &History) -> Result<()> {
     let called = history.now();
     let found = insist("a read is answered", || namespace.get(key.to_owned())).await?;
-    let value = found.map_or(ABSENT, |found| number_of(&found.value));
-    history.answered(CLIENTS.len(), called, Action::Get { value });
+    let value = found.map(|found| VALUES.number(&found.value));
+    history.answered(CLIENTS.len(), called, Step::read(KEY, value));
     Ok(())
 }

@@ -15,8 +15,11 @@ use super::{
     PATIENCE, insist,
     progress::{Activity, Progress},
     testbed::STRONG,
-    way::{ABSENT, Way},
+    way::Way,
 };
+
+/// The number of a missing key.
+const ABSENT: u64 = 0;
 
 /// Returns the folder with the keys of a writer.
 pub(super) fn folder(writer: usize) -> String {

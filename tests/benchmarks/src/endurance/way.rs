@@ -1,31 +1,19 @@
-//! The same requests through each way in: the Rust library, the HTTP API and etcd's API.
-//!
-//! Callers know a value by its number, from which all its bytes follow.
+//! The clients of `duet-kit`, on connections that move from node to node.
 
 use std::{collections::VecDeque, fmt, time::Duration};
 
-use axum::body::{Body, to_bytes};
-use bytes::Bytes;
-use duet_bench::{Failure, Target};
-use duet_client::{Expect, KeyRange, Namespace, Stamp};
-use duet_etcd::wire::etcdserverpb::{
-    Compare, PutRequest, RangeRequest, RequestOp, TxnRequest,
-    compare::{CompareTarget, TargetUnion},
-    request_op,
-};
+use axum::body::Body;
+use duet_bench::Failure;
+use duet_client::{KeyRange, Namespace};
+use duet_kit::ways::{Call, Reply, Values, Version, etcd, http, library};
 use futures::StreamExt;
-use hyper::{Request, Response, header::HeaderValue, http::request::Builder};
-use rand::{RngCore, SeedableRng};
-use rand_chacha::ChaCha8Rng;
+use hyper::Request;
 use tokio::{sync::oneshot, time::timeout};
 
-use crate::comparison::{Connection, Http, etcd_failure};
+use crate::comparison::{Connection, Http, counted};
 
 pub(super) const VALUE_BYTES: usize = 4096;
-/// The number of a missing key.
-pub(super) const ABSENT: u64 = 0;
-/// The number of a value that no client has written.
-const DAMAGED: u64 = u64::MAX;
+pub(super) const VALUES: Values = Values::Random(VALUE_BYTES);
 /// The time limit of a request. It is shorter than an outage, so that some outcomes stay unknown.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of requests after which a client moves to the next node.
@@ -42,12 +30,6 @@ pub(super) enum Protocol {
 pub(super) struct Found {
     pub(super) number: u64,
     version: Version,
-}
-
-enum Version {
-    Stamp(Stamp),
-    Etag(HeaderValue),
-    Revision(i64),
 }
 
 #[derive(Clone)]
@@ -77,63 +59,42 @@ impl Way {
     }
 
     pub(super) async fn get(&mut self, key: &str) -> Result<Option<Found>, Failure> {
-        let found = |value: &[u8], version| Found { number: number_of(value), version };
-        let outcome = match self.connect().await? {
-            Link::Library => {
-                let read = self.namespace.get(key.to_owned()).await?;
-                Ok(read.map(|read| found(&read.value, Version::Stamp(read.stamp))))
-            }
-            Link::Http(http) => match limited(exchange(&http, Request::get(self.path(key)), Body::empty())).await {
-                Ok(answer) => {
-                    let etag = answer.headers().get("etag").ok_or(Failure::refused("unexpected"))?;
-                    Ok(Some(found(answer.body(), Version::Etag(etag.clone()))))
-                }
-                Err(failure) if failure.code == "not_found" => Ok(None),
-                Err(failure) => Err(failure),
-            },
-            Link::Etcd(etcd) => {
-                let request = RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() };
-                limited(async {
-                    let answer = etcd.kv().range(request).await.map_err(etcd_failure)?.into_inner();
-                    Ok(answer.kvs.first().map(|read| found(&read.value, Version::Revision(read.mod_revision))))
-                })
-                .await
-            }
-        };
-        self.conclude(outcome)
+        let Reply { value, version, .. } = self.send(Call::Get(key.into())).await?;
+        Ok(value.zip(version).map(|(number, version)| Found { number, version }))
     }
 
     pub(super) async fn put(&mut self, key: &str, number: u64) -> Result<(), Failure> {
-        let value = value(number);
-        let outcome = match self.connect().await? {
-            Link::Library => self.namespace.put(key.to_owned(), value).await.map(drop).map_err(Failure::from),
-            Link::Http(http) => limited(exchange(&http, Request::put(self.path(key)), value.into())).await.map(drop),
-            Link::Etcd(etcd) => limited(etcd.put(key.to_owned().into(), value)).await,
-        };
-        self.conclude(outcome)
+        self.send(Call::Put(key.into(), number)).await.map(drop)
     }
 
     /// Writes a key if it still has the version that this client has read. Returns whether the comparison has held.
     pub(super) async fn swap(&mut self, key: &str, expected: &Found, number: u64) -> Result<bool, Failure> {
-        let value = value(number);
-        let outcome = match (self.connect().await?, &expected.version) {
-            (Link::Library, Version::Stamp(stamp)) => {
-                let txn = self.namespace.txn().when(key.to_owned(), Expect::Stamp(*stamp));
-                Ok(txn.put(key.to_owned(), value).commit().await?.held)
+        Ok(self.send(Call::Replace(key.into(), expected.version.clone(), number)).await?.held)
+    }
+
+    async fn send(&mut self, call: Call) -> Result<Reply, Failure> {
+        let outcome = match self.connect().await? {
+            Link::Library => library::send(&self.namespace, VALUES, call).await.map_err(counted),
+            Link::Http(line) => limited(self.send_http(&line, &call)).await,
+            Link::Etcd(line) => {
+                limited(async { etcd::send(line.channel(), VALUES, call).await.map_err(counted) }).await
             }
-            (Link::Http(http), Version::Etag(etag)) => {
-                let request = Request::put(self.path(key)).header("if-match", etag);
-                match limited(exchange(&http, request, value.into())).await {
-                    Err(failure) if failure.code == "compare_failed" => Ok(false),
-                    outcome => outcome.map(|_| true),
-                }
-            }
-            (Link::Etcd(etcd), Version::Revision(revision)) => {
-                limited(swap_in_etcd(&etcd, key.to_owned().into(), *revision, value)).await
-            }
-            _ => unreachable!("a client keeps its protocol"),
         };
-        self.conclude(outcome)
+        self.requests += 1;
+        if outcome.is_err() || self.requests == REQUESTS_PER_NODE {
+            self.move_on();
+        }
+        outcome
+    }
+
+    async fn send_http(&self, line: &Http, call: &Call) -> Result<Reply, Failure> {
+        // The node has more time than this client, which gives up first.
+        let timeout = 2 * TIMEOUT;
+        let namespace = self.namespace.name();
+        let head = http::Head { namespace, timeout, session: "", idempotency_key: None, before_ms: None };
+        let (request, body) = http::request(&head, VALUES, call).map_err(counted)?;
+        let response = line.answer(request, body).await.map_err(|_| Failure::unknown("broken_connection"))?;
+        http::reply(&head, VALUES, call, response).await.map_err(counted)
     }
 
     /// Opens a watch of a folder, and abandons it after the first change.
@@ -164,7 +125,7 @@ impl Way {
                     let (_watching, abandoned) = oneshot::channel::<()>();
                     let range = [prefix.as_bytes(), end.as_bytes()];
                     let mut answers = etcd.watch_until(range, None, abandoned).await.map_err(|_| ended())?;
-                    let answer = answers.message().await.map_err(etcd_failure)?;
+                    let answer = answers.message().await.map_err(counted)?;
                     answer.filter(|answer| !answer.events.is_empty()).ok_or_else(ended)?;
                 }
             }
@@ -192,22 +153,10 @@ impl Way {
         })
     }
 
-    fn conclude<T>(&mut self, outcome: Result<T, Failure>) -> Result<T, Failure> {
-        self.requests += 1;
-        if outcome.is_err() || self.requests == REQUESTS_PER_NODE {
-            self.move_on();
-        }
-        outcome
-    }
-
     fn move_on(&mut self) {
         self.link = None;
         self.requests = 0;
         self.addresses.rotate_left(1);
-    }
-
-    fn path(&self, key: &str) -> String {
-        format!("/v1/ns/{}/keys/{key}", self.namespace.name())
     }
 }
 
@@ -217,46 +166,6 @@ impl fmt::Display for Way {
     }
 }
 
-/// Returns the value with a number. It cannot be compressed.
-pub(super) fn value(number: u64) -> Bytes {
-    let mut value = vec![0; VALUE_BYTES];
-    ChaCha8Rng::seed_from_u64(number).fill_bytes(&mut value);
-    value[..8].copy_from_slice(&number.to_be_bytes());
-    value.into()
-}
-
-pub(super) fn number_of(bytes: &[u8]) -> u64 {
-    let number = bytes.first_chunk().copied().map(u64::from_be_bytes);
-    number.filter(|number| value(*number) == bytes).unwrap_or(DAMAGED)
-}
-
 async fn limited<T>(request: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     timeout(TIMEOUT, request).await.unwrap_or_else(|_| Err(Failure::unknown("no_answer")))
-}
-
-/// Returns a successful answer of the HTTP API, or the code and the class of its error.
-async fn exchange(http: &Http, request: Builder, body: Body) -> Result<Response<Bytes>, Failure> {
-    let broken = || Failure::unknown("broken_connection");
-    let (head, body) = http.answer(request, body).await.map_err(|_| broken())?.into_parts();
-    let body = to_bytes(body, usize::MAX).await.map_err(|_| broken())?;
-    if head.status.is_success() {
-        return Ok(Response::from_parts(head, body));
-    }
-
-    let problem: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-    let code = problem["code"].as_str().ok_or(Failure::unknown("unexpected"))?;
-    Err(Failure { code: code.to_owned().into(), unknown: problem["class"] == "unknown" })
-}
-
-async fn swap_in_etcd(etcd: &Connection, key: Bytes, revision: i64, value: Bytes) -> Result<bool, Failure> {
-    let compare = Compare {
-        key: key.clone(),
-        target: CompareTarget::Mod.into(),
-        target_union: Some(TargetUnion::ModRevision(revision)),
-        ..Compare::default()
-    };
-    let put = request_op::Request::RequestPut(PutRequest { key, value, ..PutRequest::default() });
-    let txn =
-        TxnRequest { compare: vec![compare], success: vec![RequestOp { request: Some(put) }], failure: Vec::new() };
-    Ok(etcd.kv().txn(txn).await.map_err(etcd_failure)?.into_inner().succeeded)
 }

@@ -2,21 +2,17 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use duet_client::NewNamespace;
-use duet_kit::{Cluster, Direct, Layout, PATIENCE};
+use duet_kit::{Cluster, Direct, Layout, Ledger, PATIENCE, Writers};
 use duet_proto::{Build, Consistency, Error, Expect, KeyRange, Mutation, NodeId, Op, Outcome, Process, ScanLimit};
 use duet_transport::{Config, Endpoint, Lane, Limits, TimeSource, Tls, Udp};
 use nix::sys::signal::Signal::{SIGCONT, SIGSTOP};
-use tokio::task::JoinHandle;
 
 use super::stop_cleanly;
 
@@ -79,59 +75,15 @@ async fn hold(cluster: &mut Cluster, nodes: &[u32], expected: &Entries) -> Resul
     Ok(())
 }
 
-/// Writes on one node until it is told to stop.
-struct Load {
-    stop: Arc<AtomicBool>,
-    acknowledged: Arc<AtomicU64>,
-    task: JoinHandle<Entries>,
-}
-
-impl Load {
-    async fn on(cluster: &mut Cluster, node: u32) -> Result<Load> {
-        let stop = Arc::new(AtomicBool::new(false));
-        let acknowledged = Arc::new(AtomicU64::new(0));
-        let mut direct = cluster.direct(node).await?;
-        let task = tokio::spawn({
-            let stop = stop.clone();
-            let acknowledged = acknowledged.clone();
-            async move {
-                let mut ledger = BTreeMap::new();
-                for i in 0.. {
-                    if stop.load(Ordering::SeqCst) {
-                        break;
-                    }
-                    // Half of the writes replace earlier ones.
-                    let key = format!("load/{node}/{}", i / 2);
-                    let value = format!("{i}");
-                    direct
-                        .put("carts", &key, value.clone())
-                        .await
-                        .unwrap()
-                        .unwrap_or_else(|e| panic!("write {i} on {node}: {e}"));
-                    ledger.insert(key, value);
-                    acknowledged.fetch_add(1, Ordering::SeqCst);
-                }
-                ledger
-            }
-        });
-        Ok(Load { stop, acknowledged, task })
+/// Stops writers whose writes must all have succeeded, and adds these to `expected`.
+async fn finish(writers: Writers, ledger: &Ledger, expected: &mut Entries) -> Result<()> {
+    let tally = writers.finish().await?;
+    ensure!(tally.refused + tally.unknown == 0, "{tally}");
+    for key in ledger.settled() {
+        let (_, value) = ledger.acknowledged(&key).context("a settled key has a value")?;
+        expected.insert(key, String::from_utf8(value.into())?);
     }
-
-    /// Waits for so many further acknowledgements.
-    async fn more(&self, count: u64) {
-        let upto = self.acknowledged.load(Ordering::SeqCst) + count;
-        let until = Instant::now() + PATIENCE;
-        while self.acknowledged.load(Ordering::SeqCst) < upto {
-            assert!(Instant::now() < until && !self.task.is_finished(), "writes do not go on");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    }
-
-    /// Returns the acknowledged writes.
-    async fn end(self) -> Entries {
-        self.stop.store(true, Ordering::SeqCst);
-        self.task.await.unwrap()
-    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -154,26 +106,25 @@ async fn every_member_takes_writes_through_kills_and_pauses_and_all_converge() -
     assert!(matches!(refused, Err(Error::Unsupported { .. })), "{refused:?}");
 
     // One node is killed under load, comes back under load, and catches up.
-    let loads = [Load::on(cluster, 1).await?, Load::on(cluster, 2).await?];
-    loads[0].more(50).await;
+    let ledger = Ledger::new();
+    let writers = Writers::on_members(cluster, &[1, 2], "carts", &ledger, 1)?;
+    ledger.progress(100).await?;
     cluster.kill(3)?;
-    loads[0].more(200).await;
+    ledger.progress(400).await?;
     cluster.revive(3)?;
-    loads[1].more(50).await;
-    for load in loads {
-        expected.extend(load.end().await);
-    }
+    ledger.progress(100).await?;
+    finish(writers, &ledger, &mut expected).await?;
     hold(cluster, &[1, 2, 3], &expected).await?;
 
     // One node is paused. The others continue, and report its lag until it has caught up.
     let of_carts = |name: &str| format!("duet_{name}{{namespace=\"carts\"}}");
     cluster.signal(2, SIGSTOP)?;
-    let load = Load::on(cluster, 1).await?;
-    load.more(50).await;
+    let writers = Writers::on_members(cluster, &[1], "carts", &ledger, 1)?;
+    ledger.progress(50).await?;
     cluster.wait_metric(1, "duet_eventual_member_lag_writes{namespace=\"carts\",member=\"2\"}", |lag| lag >= 50.0)?;
     cluster.wait_metric(1, &of_carts("eventual_lag_seconds"), |lag| lag > 0.0)?;
     cluster.signal(2, SIGCONT)?;
-    expected.extend(load.end().await);
+    finish(writers, &ledger, &mut expected).await?;
     hold(cluster, &[1, 2, 3], &expected).await?;
     for node in 1..=3 {
         cluster.wait_metric(node, &of_carts("eventual_lag_writes"), |lag| lag == 0.0)?;
@@ -184,8 +135,8 @@ async fn every_member_takes_writes_through_kills_and_pauses_and_all_converge() -
             assert_eq!(cluster.metric(node, &of_carts(&format!("eventual_{alarm}_total"))), Some(0.0), "{alarm}");
         }
     }
-    // Nodes 1 and 2 have written since their start; all members have confirmed each write.
-    cluster.wait_metric(1, &of_carts("eventual_convergence_seconds_count"), |count| count > 250.0)?;
+    // All members have confirmed the writes of node 1.
+    cluster.wait_metric(1, &of_carts("eventual_convergence_seconds_count"), |count| count >= 70.0)?;
     cluster.wait_metric(1, "duet_gossip_peer_alive{peer=\"2\"}", |alive| alive == 1.0)
 }
 

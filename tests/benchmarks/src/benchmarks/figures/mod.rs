@@ -1,7 +1,7 @@
-//! `make figures`: measures the claims of `specs/performance.md` about failovers, restarts, idle
+//! `make bench NAME=figures`: measures the claims of `specs/performance.md` about failovers, restarts, idle
 //! load and watches, on real clusters on this machine.
 //!
-//! `make figures ONLY="NAME…"` measures some of them. `failover`, `catch-up`,
+//! `make bench NAME=figures ONLY="failover …"` measures some of them. `failover`, `catch-up`,
 //! `restart`, `idle`, `timestamps`, `watches`, `waiting`, `history`, `memory` and `deferred` use strong
 //! namespaces, and `visible`, `heal` and `differing` eventual ones. The clients share the machine
 //! with the nodes. No result makes the program fail.

@@ -1,4 +1,4 @@
-//! `make bench-switch`: measures how long clients wait while a namespace is switched, for several
+//! `make bench NAME=switch`: measures how long clients wait while a namespace is switched, for several
 //! sizes and for several differences between its members.
 //!
 //! It writes `switch.json` and `switch.svg` into the folder, and prints

@@ -1,17 +1,20 @@
-//! The same calls on every way into the cluster, and a [workload](Workload) that chooses a way for each.
+//! The clients of `duet-kit` on simulated machines, and a [workload](Workload) that chooses a way for each.
 
-mod etcd;
-mod http;
-mod library;
 mod workload;
 
 use std::{sync::Arc, time::Duration};
 
+use axum::{
+    body::Body,
+    http::{Request, Response, request::Builder},
+};
 use duet_client::{Class, Namespace};
 use duet_front::Caller;
-use duet_kit::checker::Value;
-use duet_proto::{LeaseId, Role};
+pub(super) use duet_kit::ways::{Call, Failure, LOCK, Reply};
+use duet_kit::ways::{Values, etcd, http, library};
+use duet_proto::Role;
 use rand::{Rng, seq::IteratorRandom};
+use serde_json::Value as Json;
 
 pub(super) use self::workload::{Promises, Workload};
 use super::{
@@ -21,10 +24,9 @@ use super::{
     world::{EtcdServices, HttpServices},
 };
 
-/// The name of the lock.
-pub(super) const LOCK: &str = "ways/lock";
-/// The time for which a client waits for the lock.
-const LOCK_WAIT: Duration = Duration::from_secs(1);
+const VALUES: Values = Values::Decimal;
+/// The time in which a node must answer an HTTP request.
+const HTTP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A way in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,44 +49,6 @@ pub(super) struct Route {
     pub(super) idempotency_key: Option<u64>,
     /// The header `Duet-Before-Ms`.
     pub(super) before_ms: Option<u64>,
-}
-
-#[derive(Clone, Debug)]
-pub(super) enum Call {
-    Get(String),
-    Put(String, Value),
-    /// A transaction that replaces the expected value, or else reads the key.
-    Swap {
-        key: String,
-        expected: Option<Value>,
-        value: Value,
-    },
-    Grant(Duration),
-    Renew(LeaseId),
-    Revoke(LeaseId),
-    Lock(LeaseId),
-}
-
-/// The answer to any call.
-#[derive(Debug, Default)]
-pub(super) struct Reply {
-    /// Whether the transaction has found the expected value, or the lock is taken.
-    pub(super) held: bool,
-    pub(super) value: Option<Value>,
-    pub(super) lease: LeaseId,
-    pub(super) session: String,
-}
-
-#[derive(Debug)]
-pub(super) struct Failure {
-    pub(super) class: Class,
-    pub(super) text: String,
-}
-
-impl Failure {
-    fn new(class: Class, text: impl ToString) -> Failure {
-        Failure { class, text: text.to_string() }
-    }
 }
 
 /// One user of a namespace. Cheap to clone.
@@ -118,14 +82,58 @@ impl Ways {
 
     pub(super) async fn send(&self, route: &Route, call: Call) -> Result<Reply, Failure> {
         match route.way {
-            Way::Library => Box::pin(library::send(&self.namespace, call)).await,
-            Way::Session => Box::pin(library::send_in_session(&self.namespace, &route.session, call)).await,
-            Way::Http => http::send(self, route, call).await,
+            Way::Library => Box::pin(library::send(&self.namespace, VALUES, call)).await,
+            Way::Session => Box::pin(library::send_in_session(&self.namespace, &route.session, VALUES, call)).await,
+            Way::Http => {
+                let head = self.head(route);
+                let (request, body) = http::request(&head, VALUES, &call)?;
+                http::reply(&head, VALUES, &call, self.exchange(route.machine, request, body).await?).await
+            }
             Way::Etcd => {
                 let service = self.etcd.lock().get(&route.machine).cloned().ok_or_else(is_down)?;
-                self.on_machine(route.machine, etcd::send(&service, &self.caller, call)).await?
+                let line = service.connection(self.caller.clone());
+                self.on_machine(route.machine, Box::pin(etcd::send(line, VALUES, call))).await?
             }
         }
+    }
+
+    /// Sends any HTTP request. Returns the body and the session.
+    pub(super) async fn request(
+        &self,
+        route: &Route,
+        method: &str,
+        path: &str,
+        body: Option<Json>,
+    ) -> Result<(Json, String), Failure> {
+        let head = self.head(route);
+        let body = body.map_or_else(Body::empty, |body| body.to_string().into());
+        let response = self.exchange(route.machine, head.to(method, path), body).await?;
+        let (response, session) = http::read(&head, response).await?;
+        Ok((serde_json::from_slice(response.body()).unwrap_or_default(), session))
+    }
+
+    /// Returns the time that a machine tells its HTTP clients.
+    pub(super) async fn time_ms(&self, machine: u32) -> Option<u64> {
+        let request = Request::get(format!("/v1/ns/{}/keys/any", self.namespace.name()));
+        let answer = self.exchange(machine, request, Body::empty()).await.ok()?;
+        answer.headers().get("duet-time-ms")?.to_str().ok()?.parse().ok()
+    }
+
+    fn head<'a>(&'a self, route: &'a Route) -> http::Head<'a> {
+        http::Head {
+            namespace: self.namespace.name(),
+            timeout: HTTP_TIMEOUT,
+            session: &route.session,
+            idempotency_key: route.idempotency_key,
+            before_ms: route.before_ms,
+        }
+    }
+
+    async fn exchange(&self, machine: u32, request: Builder, body: Body) -> Result<Response<Body>, Failure> {
+        let request = request.body(body).map_err(|error| Failure::new(Class::Fatal, "invalid_request", error))?;
+        let api = self.http.lock().get(&machine).cloned().ok_or_else(is_down)?;
+        let service = api.service(self.caller.clone(), true);
+        self.on_machine(machine, service.answer(request)).await
     }
 
     /// Runs the work of a node. It waits during a pause, and its answer is lost in a crash.
@@ -135,16 +143,11 @@ impl Ways {
         let answer = self.pauses.of(machine).run(work).await;
         match process() {
             Some(after) if Arc::ptr_eq(&before, &after) => Ok(answer),
-            _ => Err(Failure::new(Class::Unknown, "the node has crashed")),
+            _ => Err(Failure::new(Class::Unknown, "crashed", "the node has crashed")),
         }
     }
 }
 
 fn is_down() -> Failure {
-    Failure::new(Class::Retry, "the node is down")
-}
-
-/// Returns the number in a value. Other bytes become a number that no client writes, so the checker reports them.
-fn number(value: &[u8]) -> Value {
-    super::disks::parse_value(value).unwrap_or(Value::MAX)
+    Failure::new(Class::Retry, "unreachable", "the node is down")
 }

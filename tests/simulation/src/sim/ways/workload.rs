@@ -217,7 +217,7 @@ impl Worker {
         {
             return Ok(reply);
         }
-        Err(Failure::new(Class::Unknown, "the proxy has not answered"))
+        Err(Failure::new(Class::Unknown, "no_answer", "the proxy has not answered"))
     }
 }
 
