@@ -10,8 +10,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Action, Change, Compare, Condition, Epoch, Error, KeyRange, Lifetime, Mode, Mutation, NamespaceId, NamespaceName,
-    NodeId, Op, SessionId, Test, TypedAction, WriteId, batch, bounded::list, frame, op::MANY, row,
+    Action, Condition, Epoch, Error, Lifetime, Mode, NamespaceId, NamespaceName, NodeId, Op, SessionId, Test,
+    TypedAction, WriteId, batch, bounded::list, frame, op::MANY, row,
 };
 
 /// Whether a node may defer a write.
@@ -131,12 +131,7 @@ impl Intent {
     /// [`Error::Unsupported`] if the operation cannot be deferred.
     pub fn of(op: &Op) -> Result<Intent, Error> {
         let intent = match op {
-            Op::Write { mutation } => Intent { conditions: Vec::new(), changes: vec![change(mutation)] },
-            Op::CompareAndSet { expect, mutation } => Intent {
-                conditions: vec![Compare { key: mutation.key.clone(), expect: *expect }.into()],
-                changes: vec![change(mutation)],
-            },
-            Op::Batch { actions } => Intent::of_batch(actions)?,
+            Op::Write { .. } | Op::CompareAndSet { .. } | Op::Batch { .. } => Intent::of_batch(&op.as_batch())?,
             _ => return Err(cannot_defer("requests of this kind")),
         };
         if intent.changes.is_empty() {
@@ -170,13 +165,6 @@ impl Intent {
             otherwise: 0,
         });
         Op::Batch { actions: head.into_iter().chain(self.changes.iter().cloned()).collect() }
-    }
-}
-
-fn change(Mutation { key, change }: &Mutation) -> Action {
-    match change {
-        Change::Put(value) => Action::Put { key: key.clone(), value: value.clone(), lifetime: Lifetime::Unlimited },
-        Change::Delete => Action::Delete { range: KeyRange::key(key.clone()), limit: 0 },
     }
 }
 
@@ -366,7 +354,7 @@ impl Mark {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Check, Element, LeaseId};
+    use crate::{Check, Element, KeyRange, LeaseId};
 
     fn batch(actions: &[Action]) -> Result<Intent, Error> {
         Intent::of(&Op::Batch { actions: actions.to_vec() })

@@ -13,6 +13,7 @@
 mod activity;
 mod address;
 mod admin;
+mod as_batch;
 pub mod audit;
 mod batch;
 mod bounded;
@@ -68,6 +69,7 @@ pub mod wire;
 pub use activity::Activity;
 pub use address::{InvalidAddress, check_address};
 pub use admin::Admin;
+pub use as_batch::Actions;
 pub use batch::{
     Action, ActionResult, BatchResult, BatchWork, Comparison, Condition, History, LeaseId, LeaseInfo, Lifetime,
     Parts, Retention, Test, parts,

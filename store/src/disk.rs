@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use duet_proto::{Action, Change, Error, Mutation, NodeId, Op, readable::size};
+use duet_proto::{Action, Error, NodeId, Op, readable::size};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -50,7 +50,6 @@ impl DiskFull {
 /// Returns whether a write stores no new value.
 #[must_use]
 pub fn only_deletes(op: &Op) -> bool {
-    let deletes = |mutation: &Mutation| mutation.change == Change::Delete;
     match op {
         Op::Get { .. }
         | Op::Scan { .. }
@@ -62,12 +61,12 @@ pub fn only_deletes(op: &Op) -> bool {
         | Op::Conflicts(_) => false,
         Op::Dismiss { .. } => true,
         Op::Replay(replay) => replay.changes().all(|change| matches!(change, Action::Delete { .. })),
-        Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => deletes(mutation),
-        Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).all(deletes),
-        Op::Batch { actions } => actions.iter().all(|action| match action {
-            Action::Typed(action) => action.removes() || !action.is_write(),
-            action => !matches!(action, Action::Put { .. } | Action::Update { .. }),
-        }),
+        Op::Write { .. } | Op::CompareAndSet { .. } | Op::Transaction { .. } | Op::Batch { .. } => {
+            op.as_batch().iter().all(|action| match action {
+                Action::Typed(action) => action.removes() || !action.is_write(),
+                action => !matches!(action, Action::Put { .. } | Action::Update { .. }),
+            })
+        }
         // Leases are small, and their end frees space, as a compaction does.
         Op::Watch(_) | Op::WatchAll(_) | Op::Lease { .. } | Op::Compact { .. } => true,
     }
@@ -164,6 +163,8 @@ impl DiskGuard {
 
 #[cfg(test)]
 mod tests {
+    use duet_proto::Mutation;
+
     use super::*;
     use crate::memory::MemoryStore;
 

@@ -4,8 +4,8 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, Admin, Change, KeyRange, LeaseChange, LeaseId, Lifetime, Mutation, NamespaceName, Op, Right,
-    RightsChange, SettingGroup, TypedAction,
+    Action, Admin, KeyRange, LeaseChange, LeaseId, Lifetime, NamespaceName, Op, Right, RightsChange, SettingGroup,
+    TypedAction,
 };
 
 /// The key on which the API servers of Kubernetes agree who compacts. The right to write it permits compaction.
@@ -22,7 +22,7 @@ pub(crate) enum Keys<'a> {
 }
 
 /// Calls `need` for each right that an operation needs.
-pub(crate) fn of_op<'a>(op: &'a Op, need: &mut impl FnMut(Right, Keys<'a>)) {
+pub(crate) fn of_op(op: &Op, need: &mut impl FnMut(Right, Keys<'_>)) {
     use Right::{Read, Write};
     match op {
         Op::Get { key } => need(Read, Keys::One(key)),
@@ -32,15 +32,9 @@ pub(crate) fn of_op<'a>(op: &'a Op, need: &mut impl FnMut(Right, Keys<'a>)) {
         Op::List(scan) => need(Read, Keys::Range(&scan.range)),
         Op::Items(scan) => need(Read, Keys::Range(&scan.range)),
         Op::Watch(watch) | Op::WatchAll(watch) => need(Read, Keys::Range(&watch.range)),
-        Op::Write { mutation } => need(Write, Keys::One(&mutation.key)),
-        Op::CompareAndSet { mutation, .. } => {
-            [Write, Read].into_iter().for_each(|right| need(right, Keys::One(&mutation.key)))
+        Op::Write { .. } | Op::CompareAndSet { .. } | Op::Transaction { .. } | Op::Batch { .. } => {
+            op.as_batch().iter().for_each(|action| of_action(action, need))
         }
-        Op::Transaction { compares, then, otherwise, reads } => {
-            then.iter().chain(otherwise).for_each(|mutation| need(Write, Keys::One(&mutation.key)));
-            compares.iter().map(|compare| &compare.key).chain(reads).for_each(|key| need(Read, Keys::One(key)));
-        }
-        Op::Batch { actions } => actions.iter().for_each(|action| of_action(action, need)),
         // Like an empty batch, it tells only a revision.
         Op::RevisionAt { .. } => {}
         // No client gets so far.
@@ -54,7 +48,7 @@ pub(crate) fn of_op<'a>(op: &'a Op, need: &mut impl FnMut(Right, Keys<'a>)) {
     }
 }
 
-fn of_action<'a>(action: &'a Action, need: &mut impl FnMut(Right, Keys<'a>)) {
+fn of_action(action: &Action, need: &mut impl FnMut(Right, Keys<'_>)) {
     use Right::{Read, Write};
     let mut write = |key, lifetime: Option<&Lifetime>| {
         need(Write, Keys::One(key));
@@ -80,29 +74,16 @@ fn of_action<'a>(action: &'a Action, need: &mut impl FnMut(Right, Keys<'a>)) {
 
 /// Returns whether an operation only deletes, or keeps a lease alive. No quota refuses it.
 pub(crate) fn always_works(op: &Op) -> bool {
-    let deletes = |mutation: &Mutation| mutation.change == Change::Delete;
     let removes = |action: &Action| match action {
         Action::Typed(action) => matches!(action, TypedAction::Remove(_) | TypedAction::Clear { .. }),
         action => matches!(action, Action::Delete { .. }),
     };
-    match op {
-        Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => deletes(mutation),
-        Op::Transaction { compares, then, otherwise, reads } => {
-            let changes = || then.iter().chain(otherwise);
-            let mut looks = compares.iter().map(|compare| &compare.key).chain(reads);
-            changes().next().is_some()
-                && changes().all(deletes)
-                && reads.len() <= 1
-                && looks.all(|key| changes().any(|change| change.key == key))
-        }
-        Op::Batch { actions } => {
-            op.is_write()
-                && actions.iter().filter(|action| action.is_write()).all(removes)
-                && reads_only_deleted(actions)
-        }
-        Op::Lease { change, .. } => matches!(change, LeaseChange::Renew | LeaseChange::Revoke),
-        _ => false,
+    if let Op::Lease { change, .. } = op {
+        return matches!(change, LeaseChange::Renew | LeaseChange::Revoke);
     }
+    let actions = op.as_batch();
+    let mut writes = actions.iter().filter(|action| action.is_write()).peekable();
+    writes.peek().is_some() && writes.all(removes) && reads_only_deleted(&actions)
 }
 
 /// Returns whether a batch reads no more than the values that it deletes. Under a condition, that is a single key.

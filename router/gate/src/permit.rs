@@ -155,8 +155,8 @@ fn too_many_writes(access: &NamespaceAccess) -> Error {
 /// Refuses an operation if memory is short. A namespace with little in flight is not the cause, and is still served.
 fn within_memory(access: &NamespaceAccess, tenant: &Tenant, op: &Op) -> Result<(), Error> {
     // The answer of a write cannot be refused afterwards, and that of a scan would be read in vain.
-    let has_reads = op.has_reads() || matches!(op, Op::Transaction { reads, .. } if !reads.is_empty());
-    if has_reads && (op.is_write() || reads_many(op)) {
+    let needs_room = if op.is_write() { op.as_batch().iter().any(Action::is_read) } else { reads_many(op) };
+    if needs_room {
         access.client.gate.check_room_for_answers(&access.name, &tenant.answers, LARGE_BYTES)?;
     }
     let in_use = match op.watch() {
@@ -237,9 +237,7 @@ fn reads_many(op: &Op) -> bool {
 fn weight(op: &Op) -> u32 {
     let base = match op {
         _ if reads_many(op) => SCAN_WEIGHT,
-        Op::Batch { actions } => 1 + actions.len() as u32 / 8,
-        Op::Transaction { then, otherwise, .. } => 1 + (then.len() + otherwise.len()) as u32 / 8,
-        _ => 1,
+        _ => 1 + op.as_batch().len() as u32 / 8,
     };
     base + (op.written_bytes() / WEIGHT_BYTES) as u32
 }

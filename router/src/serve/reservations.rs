@@ -11,8 +11,8 @@ use std::{collections::BTreeMap, ops::Add, sync::atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Amount, Change, Consistency, DataRequest, Element, Error, KeyRange, Kind, Mutation,
-    NamespaceId, NamespaceName, Op, Outcome, Quota, QuotaLimit, TypedAction, parts, planted_bug,
+    Action, ActionResult, Amount, Consistency, DataRequest, Element, Error, KeyRange, Kind, NamespaceId,
+    NamespaceName, Op, Outcome, Quota, QuotaLimit, TypedAction, parts, planted_bug,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
@@ -280,11 +280,11 @@ impl Old<'_> {
     }
 
     /// Returns the greater growth of two parts. Only one of them runs, so each can free the same space.
-    fn either<T: Copy>(&mut self, [then, otherwise]: [T; 2], growth: fn(T, &mut Old<'_>) -> Growth) -> Growth {
+    fn either(&mut self, then: &[Action], otherwise: &[Action]) -> Growth {
         let earlier = self.taken.len();
-        let first = growth(then, self);
+        let first = of_actions(then, self);
         let taken_by_first = self.taken.split_off(earlier);
-        let second = growth(otherwise, self);
+        let second = of_actions(otherwise, self);
         self.taken.extend(taken_by_first);
         first.max(second)
     }
@@ -294,26 +294,16 @@ impl Old<'_> {
 fn growth(op: &Op, size: &mut dyn FnMut(Replaced) -> Option<usize>) -> Growth {
     let old = &mut Old { size, taken: Vec::new() };
     match op {
-        Op::Write { mutation } | Op::CompareAndSet { mutation, .. } => {
-            of_mutations(std::slice::from_ref(mutation), old)
-        }
-        Op::Transaction { then, otherwise, .. } => old.either([&then[..], &otherwise[..]], of_mutations),
         // A write that frees space may be refused, so it pays for no other.
         Op::Replay(replay) => replay.writes.iter().fold(Growth::default(), |sum, write| {
             sum + of_actions(&write.intent.changes, old).max(Growth::default())
         }),
-        op => of_actions(op.actions(), old),
+        op => of_actions(&op.as_batch(), old),
     }
 }
 
 fn of_key(key: &Bytes, new: Option<&Bytes>, old: &mut Old<'_>) -> Growth {
     Growth::of(key.len() as i64, old.take(Replaced::Key(key.clone())), new.map(Bytes::len))
-}
-
-fn of_mutations(mutations: &[Mutation], old: &mut Old<'_>) -> Growth {
-    mutations.iter().fold(Growth::default(), |sum, Mutation { key, change }| {
-        sum + of_key(key, if let Change::Put(value) = change { Some(value) } else { None }, old)
-    })
 }
 
 fn of_actions(mut actions: &[Action], old: &mut Old<'_>) -> Growth {
@@ -324,7 +314,7 @@ fn of_actions(mut actions: &[Action], old: &mut Old<'_>) -> Growth {
             Action::If { then, otherwise, .. } => {
                 let Some(parts) = parts(rest, *then, *otherwise) else { break };
                 actions = parts.after;
-                old.either([parts.then, parts.otherwise], of_actions)
+                old.either(parts.then, parts.otherwise)
             }
             Action::Put { key, value, .. } | Action::Update { key, value: Some(value), .. } => {
                 of_key(key, Some(value), old)

@@ -12,8 +12,7 @@
 //! and those of ranges.
 
 use duet_proto::{
-    Action, ActionResult, Age, Answer, Change, DataRequest, Freshness, Kind, Listed, Mode, Op, Outcome, Token,
-    TypedAction,
+    Action, ActionResult, Age, Answer, DataRequest, Freshness, Kind, Listed, Mode, Op, Outcome, Token, TypedAction,
 };
 
 /// Returns whether an operation has written or found typed values in an eventual namespace.
@@ -57,14 +56,10 @@ pub(super) fn removes_unseen(request: &DataRequest) -> bool {
         Action::Typed(TypedAction::Put(element, _)) => element.kind != Kind::Set,
         action => matches!(action, Action::Delete { .. }),
     };
-    let may_remove = match &request.op {
-        Op::Write { mutation } => mutation.change == Change::Delete,
-        op => op.actions().iter().any(replaces),
-    };
     let deletes_range =
         |action: &Action| matches!(action, Action::Delete { range, .. } if range.only_key().is_none());
     request.op.actions().iter().any(deletes_range)
         || request.op.changes_only_ttl()
         || request.op.typed_actions().any(TypedAction::removes)
-        || may_remove && request.options.session_uses_types
+        || request.options.session_uses_types && request.op.as_batch().iter().any(replaces)
 }
