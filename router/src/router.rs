@@ -386,7 +386,13 @@ impl Router {
     /// Returns the cluster's feature level and the builds of the nodes, as far as this node knows.
     #[must_use]
     pub fn upgrade(&self) -> UpgradeInfo {
-        plan::level::info(&self.view())
+        let mut info = plan::level::info(&self.view());
+        // Without a quorum, the catalog still has the build of this node's last start.
+        let config = &self.cluster.config;
+        if let Some(own) = info.nodes.iter_mut().find(|node| node.node == config.me && !info.level.is_served()) {
+            own.build = Some(config.build.clone());
+        }
+        info
     }
 
     /// Returns the nodes and namespaces that this node knows. Before it has the catalog, these are

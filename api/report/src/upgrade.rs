@@ -47,6 +47,17 @@ impl Plan {
     /// The level and the next step in one line.
     pub fn line(&self) -> String {
         let level = self.level;
+        if !level.is_served() && self.nodes.iter().any(|node| node.newest > Some(Level::OLDEST_SERVED)) {
+            let remedy = if self.held {
+                "it is held; duet upgrade --raise lets it rise"
+            } else {
+                "it rises once most nodes run this release"
+            };
+            return format!(
+                "feature level {level}: this release serves only from level {} on; {remedy}",
+                Level::OLDEST_SERVED
+            );
+        }
         let Some(next) = self.next else {
             return format!("feature level {level}: the highest that any node supports");
         };

@@ -69,7 +69,8 @@ pub(crate) fn obstacle(view: &View) -> Option<String> {
     let remedy = if now.held {
         "the level is held: run `duet upgrade --raise`, or return to the earlier release"
     } else {
-        "it rises once most nodes run this release; if they are lost, `duetd --dump` reads this node's disk"
+        "it rises once most nodes run this release; if they are lost, stop this node, and restore the output of \
+         `duetd --dump` into a new cluster"
     };
     Some(format!(
         "the cluster has feature level {}, and this release serves from level {} on; {remedy}",

@@ -63,6 +63,16 @@ fn a_lone_survivor_of_every_release_can_be_dumped() -> Result<()> {
             until("the node gives its advice", || {
                 Ok(old.http(1, "/readyz").is_ok_and(|(_, why)| why.contains(advice)))
             })?;
+
+            // Its closed replicas must not look like lost ones.
+            let status = String::from_utf8(old.duet(None, &["status"])?.output()?.stdout)?;
+            ensure!(status.contains(advice) && !status.contains("has no replica"), "{release}: {status}");
+            ensure!(!status.contains("duet recover") && !status.contains("too few replicas"), "{release}: {status}");
+            let upgrade = succeed(&old, "upgrade")?;
+            ensure!(
+                upgrade.contains("1 to 6") && upgrade.contains("serves only from level 5"),
+                "{release}: {upgrade}"
+            );
             old.stop(1)?;
         }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use duet_proto::{NodeId, NodeReport, Problem, ProblemKind, QuorumHealth, Topology, readable::span};
+use duet_proto::{NamespaceName, NodeId, NodeReport, Problem, ProblemKind, QuorumHealth, Topology, readable::span};
 
 use super::Report;
 use crate::{Reports, collect::newest, statuses};
@@ -62,7 +62,30 @@ pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) ->
     let mut ends = parts(reports, |report| report.certificates.clone());
     ends.retain(|_, ends| !ends.is_empty());
     cluster.add_certificates(&statuses, &ends, i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
+
+    if exists && answered().next().is_some() && answered().all(awaits_level) {
+        show_only_level(&mut cluster, reports);
+    }
     cluster
+}
+
+/// Returns whether a node keeps its replicas closed until the feature level has risen.
+fn awaits_level(report: &NodeReport) -> bool {
+    report.upgrade.as_ref().is_some_and(|upgrade| !upgrade.level.is_served())
+        && report.problems.iter().any(|problem| problem.kind == ProblemKind::Starting)
+        && report.status.namespaces.iter().any(|replica| replica.name.is_system())
+}
+
+/// Closed replicas would look like lost ones, and an operator might give up the only disk that has them.
+fn show_only_level(cluster: &mut Report, reports: &Reports) {
+    cluster.namespaces.retain(|row| row.name == NamespaceName::SYSTEM);
+    cluster.redundancy = Default::default();
+    cluster.notes = vec!["all namespaces stay on the disks; they are listed once the cluster serves".into()];
+    cluster.problems.clear();
+    for report in reports.values().flatten() {
+        let node = report.status.node;
+        cluster.add_problems(report.problems.iter().map(|problem| format!("node {node}: {}", problem.message)));
+    }
 }
 
 /// Returns one part of each report.
