@@ -105,12 +105,14 @@ impl Privileges {
         has_no_key(range) || self.around(right, &range.start).is_some_and(|around| around.includes(range))
     }
 
-    /// Returns the first right that an operation lacks. The keys of leases are not known here: `leased` gets those that the
+    /// Returns a right that an operation lacks. The keys of leases are not known here: `leased` gets those that the
     /// caller must still check.
     pub(crate) fn missing(&self, op: &Op, mut leased: impl FnMut(Right, duet_proto::LeaseId)) -> Option<Missing> {
         let mut missing = None;
         needs::of_op(op, &mut |right, keys| match keys {
-            _ if missing.is_some() => {}
+            // A condition comes before its write. The refusal names the write, which is the purpose of the request.
+            _ if matches!(missing, Some(Missing::Keys(first, _)) if first == Right::Write || right != Right::Write) =>
+                {}
             Keys::One(key) if !self.covers_key(right, key) => {
                 missing = Some(Missing::Keys(right, KeyRange::key(key.clone())))
             }
