@@ -109,6 +109,7 @@ pub(crate) fn away(cluster: &Cluster, view: &View) -> Vec<NodeId> {
     let Some(connected) = cluster.monitor.sensors.get().map(|sensors| sensors.connected()) else { return Vec::new() };
     view.active()
         .map(|(node, _)| node)
+        .chain(view.starting_founders())
         .filter(|node| *node != cluster.config.me && !connected.contains(node))
         .collect()
 }

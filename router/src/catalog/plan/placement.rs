@@ -12,13 +12,14 @@ use crate::{
 
 /// Chooses nodes in different zones, and among those the ones with the fewest replicas. Nodes that are out of service or `away`
 /// come last. If founders are still starting, the request must wait for them: otherwise a namespace that is created early
-/// would have fewer replicas.
+/// would have fewer replicas. The default number does not wait for a founder that is away, and grows later.
 pub(super) fn choose_members(view: &View, replicas: Option<u32>, away: &[NodeId]) -> Result<Vec<NodeId>, Error> {
     let mut nodes = Vec::from_iter(view.started().map(|node| (node, view.placement_of(node))));
     // A node and its successor count as one.
     nodes.retain(|(node, placement)| placement.phase != NodePhase::Leaving && view.successor(*node).is_none());
     let starting = view.starting_founders().count();
-    let wanted = replicas.map_or(limits::DEFAULT_MEMBERS.min(nodes.len() + starting), |n| n as usize);
+    let coming = view.starting_founders().filter(|node| !away.contains(node)).count();
+    let wanted = replicas.map_or(limits::DEFAULT_MEMBERS.min(nodes.len() + coming), |n| n as usize);
     check(Resource::Members, wanted, limits::MEMBERS)?;
     if wanted == 0 {
         return Err(invalid("a namespace needs at least 1 replica".into()));

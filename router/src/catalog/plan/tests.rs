@@ -538,6 +538,12 @@ fn a_founder_that_was_lost_before_it_was_known_can_be_removed() {
     let mut store = Store::default();
     [1, 2].into_iter().for_each(|node| store.register(node, 1));
     assert_eq!(store.admin(&create_on("a", None, &[1, 3])).unwrap_err().code(), "changing", "it may still come");
+    assert_eq!(choose_members(&store.view(), None, &[]).unwrap_err().code(), "changing");
+    assert_eq!(
+        choose_members(&store.view(), None, &nodes(&[3])),
+        Ok(nodes(&[1, 2])),
+        "the majority serves without it"
+    );
     store.admin(&Admin::RemoveNode { node: NodeId(3) }).unwrap();
     assert_eq!(store.record("_system").members, nodes(&[1, 2]));
     let late = register(&store.view(), NodeId(3), &started(3, 1, 0), &nodes(&[1, 2, 3]));
