@@ -275,7 +275,7 @@ impl Router {
     /// higher than all numbers that any node gave out before the call.
     ///
     /// # Errors
-    /// [`Error::NoQuorum`] of the system namespace, or a count that is zero or above [`limits::TIMESTAMPS`].
+    /// [`Error::NoQuorum`] of the system namespace, or a count that is zero or above [`duet_proto::limits::TIMESTAMPS`].
     pub async fn timestamps(&self, count: u32, deadline: Instant) -> Result<u64, Error> {
         timestamps::take(&self.serving, count, deadline).await
     }

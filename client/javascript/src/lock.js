@@ -1,7 +1,7 @@
 // Locks. Each client in a lock's queue has a place: a key with the client's lease. The oldest place holds the lock.
 
 import { Changes } from "./changes.js";
-import { bytes, data, entryOf, span } from "./encoding.js";
+import { data, entryOf, span } from "./encoding.js";
 import { DuetError, ignoring, isPassing } from "./error.js";
 import { Lease } from "./lease.js";
 import { pause, until } from "./waiting.js";

@@ -3,7 +3,7 @@
 //! If the local data is the base of the current epoch, the records stay in place and only the
 //! replica around them changes. Otherwise this node joins without data and copies it from the other
 //! members. If its eventual replica may have writes that no other member has, they are first set
-//! aside as late writes. Each removed replica leaves a [fallback copy](crate::fallback) of its records.
+//! aside as late writes. Each removed replica leaves a [fallback copy](crate::replicas::fallback) of its records.
 //!
 //! ```text
 //!   eventual, in the base set ──► create the group over the records ───► retire the old replica
