@@ -124,7 +124,12 @@ pub fn run_restored_alone(seed: u64, planted: Option<Bug>) -> Result<(), Finding
             world.boot(node).await?;
         }
         let alone = world.client(2, Role::Client).await?.namespace("shop").map_err(text)?.on(NodeId(restored));
+        // Its time continues from the old disk. It must pass that of the lost addition, so that the old sum would win.
+        sleep(NOTICE).await;
         until(async || alone.counter("n").add(1).await.map_err(text)).await?;
+
+        // With a slow disk, the node learns from the catalog only late that it must end. Until then, the others must refuse it.
+        world.set_sync(restored, Some(Duration::from_millis(500)));
         world.cut(&[restored], false, false);
         sleep(EXCHANGE).await;
         for node in others {
