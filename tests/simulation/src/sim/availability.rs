@@ -53,7 +53,8 @@ pub fn run_availability(seed: u64, case: AvailabilityCase, planted: Option<Bug>)
             run.world.cut(minority, one_way, true);
             run.world.cut_client(2, majority, true);
             run.world.cut_client(3, minority, true);
-            sleep(NOTICED).await;
+            // After a cut in one direction, one side hears the other until that side has noticed the cut.
+            sleep(if one_way { 2 * NOTICED } else { NOTICED }).await;
 
             for (side, client, has_quorum) in [
                 ("the minority", &inside, false),
