@@ -13,7 +13,7 @@ use duet_proto::{
     Admin, Class, Cursor, DataRequest, Entry, Epoch, Error, Hlc, LateState, LateWrite, Meta, Mode, NodeId, Op,
     Outcome, Response, SessionId, Token,
 };
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::Instant;
 

@@ -9,7 +9,7 @@ use duet_client::Namespace;
 use duet_proto::readable::parse_lifetime;
 use duet_routing::Routed;
 use jiff::{
-    Timestamp, Zoned,
+    Timestamp, ZonedDateTime,
     civil::{Date, Time},
     fmt::temporal::DateTimeParser,
     tz::{AmbiguousOffset, TimeZone},
@@ -59,11 +59,12 @@ impl Moment {
             Form::Revision(revision) => return Ok(*revision),
             Form::Ago(age) => {
                 let then_ms = now_ms(namespace).await?.saturating_sub(age.as_millis() as u64);
-                timestamp(then_ms).to_zoned(local_zone().unwrap_or(TimeZone::UTC))
+                timestamp(then_ms).to_zoned_datetime(local_zone().unwrap_or(TimeZone::UTC))
             }
             Form::At(time) => time.resolve(timestamp(now_ms(namespace).await?)).map_err(Failure::usage)?,
         };
-        let revision = namespace.revision_at(time.timestamp().into()).await?;
+        let moment = time.timestamp().try_into().map_err(|error: jiff::Error| Failure::usage(error.to_string()))?;
+        let revision = namespace.revision_at(moment).await?;
         say(format!("{} is revision {revision}", with_zone(&time)));
         Ok(revision)
     }
@@ -110,10 +111,10 @@ impl FromStr for WallTime {
 }
 
 impl WallTime {
-    fn resolve(&self, now: Timestamp) -> Result<Zoned, String> {
+    fn resolve(&self, now: Timestamp) -> Result<ZonedDateTime, String> {
         let date = self.date.unwrap_or_else(|| self.zone.to_datetime(now).date());
         let shown = date.to_datetime(self.time);
-        let time = self.zone.to_ambiguous_zoned(shown);
+        let time = self.zone.to_ambiguous_zoned_datetime(shown);
         let time = match time.offset() {
             AmbiguousOffset::Unambiguous { .. } => time.unambiguous().map_err(|error| error.to_string())?,
             AmbiguousOffset::Gap { .. } => return Err(format!("the clocks of this zone have skipped {shown}")),
@@ -122,7 +123,7 @@ impl WallTime {
             }
         };
         if time.timestamp() > now {
-            let now = with_zone(&now.to_zoned(self.zone.clone()));
+            let now = with_zone(&now.to_zoned_datetime(self.zone.clone()));
             return Err(format!(
                 "{} is in the future, since it is {now}; check the date and the zone",
                 with_zone(&time)
@@ -142,7 +143,7 @@ fn timestamp(ms: u64) -> Timestamp {
     Timestamp::from_millisecond(ms as i64).unwrap_or(Timestamp::MAX)
 }
 
-fn with_zone(time: &Zoned) -> String {
+fn with_zone(time: &ZonedDateTime) -> String {
     time.strftime("%Y-%m-%d %H:%M:%S %:z").to_string()
 }
 

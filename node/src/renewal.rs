@@ -3,7 +3,6 @@
 //! A signer needs no other node for that, and other nodes need one signer. Neither needs a quorum or a valid certificate.
 
 use std::{
-    convert::Infallible,
     fs,
     path::{Path, PathBuf},
     time::Duration,
@@ -29,9 +28,9 @@ pub(crate) fn new_admin_file(authority_key: &Path) -> PathBuf {
 }
 
 /// Runs for as long as the node does. It notifies `stored` after it has replaced the file.
-pub(crate) async fn run(node: &Node, stored: &Notify) -> Infallible {
+pub(crate) async fn run(node: &Node, stored: &Notify) -> ! {
     if !node.config().renewal.is_on {
-        return std::future::pending().await;
+        std::future::pending::<()>().await;
     }
     // The catalog must not learn for a moment that this node has ceased to sign.
     load_authority(node).await.ok();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use duet_proto::{next_key, portion::Portion};
 use imbl::OrdMap;
 use parking_lot::{Mutex, MutexGuard};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{Batch, Edit, Family, Scan, SideCache, Snapshot, Store, StoreError, StoreStats, View};

@@ -5,6 +5,7 @@ mod shards;
 
 use std::{
     fmt,
+    hash::BuildHasher,
     iter::repeat_n,
     sync::{
         Arc,

@@ -11,7 +11,7 @@ use duet_proto::{Build, DiskId, Process, founding::ClusterIdentity, recovery::Ge
 use quinn::{
     ConnectionIdGenerator, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt, crypto::HmacKey,
 };
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{Identity, Network, Tls};
@@ -222,7 +222,7 @@ pub(crate) fn endpoint(seed: Option<u64>, resets: Option<Arc<dyn HmacKey>>) -> E
     let Some(seed) = seed else {
         // quinn's own ids depend on the start of the process, so a node would not reset earlier
         // connections.
-        config.cid_generator(|| Box::new(Ids(ChaCha8Rng::from_os_rng())));
+        config.cid_generator(|| Box::new(Ids(ChaCha8Rng::from_rng(&mut rand::rng()))));
         return config;
     };
     let mut random = ChaCha8Rng::seed_from_u64(seed);

@@ -7,7 +7,7 @@
 use std::{net::IpAddr, time::SystemTime};
 
 use duet_proto::{ClusterName, enrolment::Fingerprint};
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha20Rng;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,

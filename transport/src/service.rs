@@ -25,7 +25,7 @@ use duet_proto::{
 };
 use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, SendStream};
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore, SetOnce, mpsc, oneshot},

@@ -97,7 +97,7 @@ impl LeaseNumbers {
     /// Returns a new id for a lease whose home is this node.
     pub(crate) fn next(&self, now_ms: u64, ttl_s: u64, home: NodeId) -> LeaseId {
         let next = |last: u64| now_ms.max(last + 1);
-        let last = self.0.fetch_update(Relaxed, Relaxed, |last| Some(next(last))).unwrap_or_default();
+        let last = self.0.try_update(Relaxed, Relaxed, |last| Some(next(last))).unwrap_or_default();
         lease_id(next(last), ttl_s, home)
     }
 }

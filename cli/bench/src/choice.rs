@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rand::Rng;
+use rand::RngExt;
 
 /// The skew of YCSB's zipfian workloads.
 const THETA: f64 = 0.99;
@@ -64,7 +64,7 @@ impl Choice {
     }
 
     /// Chooses the next number. `held` is the number of keys so far, at least `n`.
-    pub fn next(&self, rng: &mut impl Rng, held: u64) -> u64 {
+    pub fn next(&self, rng: &mut impl RngExt, held: u64) -> u64 {
         let Some(zipf) = &self.zipf else { return rng.random_range(0..self.n) };
         let u: f64 = rng.random();
         let rank = match u * zipf.zeta {

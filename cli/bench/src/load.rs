@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
     task::JoinSet,

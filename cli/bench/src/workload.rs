@@ -1,6 +1,6 @@
 //! The mixtures of requests: the six workloads of YCSB, and simple ones.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::Spread;
 
@@ -130,7 +130,7 @@ impl Workload {
 
     /// Chooses the kind of the next request. `reads` is the percentage of reads in
     /// [`Workload::Mixed`].
-    pub fn next(self, reads: u8, rng: &mut impl Rng) -> Kind {
+    pub fn next(self, reads: u8, rng: &mut impl RngExt) -> Kind {
         let (first, percent, second) = match self {
             Workload::Put => return Kind::Put,
             Workload::Get | Workload::C => return Kind::Get,

@@ -12,7 +12,7 @@ const WITHOUT_BODY = [204, 205, 304];
 export function environment() {
   // An import of a module of Node.js would keep the package out of browsers.
   const { process } = /** @type {any} */ (globalThis);
-  if (!process?.getBuiltinModule) throw new TypeError("fromEnv needs Node.js 20.16, or 22.3 and later");
+  if (!process?.getBuiltinModule) throw new TypeError("fromEnv needs Node.js");
 
   const { DUET_URLS, DUET_CACERT, DUET_CERT, DUET_KEY } = process.env;
   if (!DUET_URLS) throw new TypeError("DUET_URLS is not set; load client.env, which has it if the nodes serve the HTTP API");

@@ -40,7 +40,7 @@ export async function exchange(fetch, address, request, time) {
   const departure = new Departure(url);
   const sentAt = performance.now();
   const receive = async () => {
-    // With `redirect: "error"`, Node.js 20 and 22 lose the signal in a garbage collection.
+    // A redirect must not take the request to another server, so it counts as an answer.
     const response = await fetch(url, { method, headers, body, signal: connection.signal, redirect: "manual" });
     const whole = new Uint8Array(streams && response.ok ? [] : await response.arrayBuffer());
     return { status: response.status, headers: response.headers, body: whole, stream: response.body, sentAt };

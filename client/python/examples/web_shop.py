@@ -53,7 +53,7 @@ def shop_of_visitor(cookies: SimpleCookie) -> Shop:
     """Continues the visitor's session, so that every worker shows the visitor's own changes."""
     try:
         return Shop(duet, session=cookies["carts"].value)
-    except (KeyError, InvalidArgument):
+    except KeyError, InvalidArgument:
         return Shop(duet)
 
 

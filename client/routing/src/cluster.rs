@@ -19,7 +19,7 @@ use duet_proto::{
 use duet_transport::{Connector, Limits, Network, Tls, Udp};
 use futures::future::join_all;
 use parking_lot::Mutex;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
     sync::Semaphore,
@@ -136,7 +136,7 @@ impl Cluster {
 
         let mut random = match seed {
             Some(seed) => ChaCha8Rng::seed_from_u64(seed),
-            None => ChaCha8Rng::from_os_rng(),
+            None => ChaCha8Rng::from_rng(&mut rand::rng()),
         };
         let seed = seed.map(|_| random.next_u64());
         let connector = tls.map(|tls| Connector::with(tls, network, transport, seed));

@@ -28,7 +28,7 @@
 use std::{cmp::Reverse, time::Duration};
 
 use duet_proto::{Class, Error, Mode, NodeId, Resource};
-use rand::Rng;
+use rand::RngExt;
 
 /// A node or an address that can be asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -226,13 +226,13 @@ pub(crate) fn final_error(error: Error, uncertain: bool, numbered: bool) -> Erro
 /// Returns the pause before the request is sent again during a change of mode or members, after
 /// `delays` earlier ones: 5 to 50 ms, half of it random. It is rarely needed, as members hold
 /// writes during a change.
-pub(crate) fn short_pause(delays: u32, rng: &mut impl Rng) -> Duration {
+pub(crate) fn short_pause(delays: u32, rng: &mut impl RngExt) -> Duration {
     backoff(delays, Duration::from_millis(10), Duration::from_millis(50), rng)
 }
 
 /// Returns the pause before a round, counted from 0. It doubles each time, up to `max`. Half of it
 /// is random, so that clients that failed together do not return together.
-pub(crate) fn backoff(round: u32, min: Duration, max: Duration, rng: &mut impl Rng) -> Duration {
+pub(crate) fn backoff(round: u32, min: Duration, max: Duration, rng: &mut impl RngExt) -> Duration {
     let full = min.saturating_mul(1u32.checked_shl(round).unwrap_or(u32::MAX)).min(max);
     let half = full / 2;
     half + half.mul_f64(rng.random_range(0.0..=1.0))

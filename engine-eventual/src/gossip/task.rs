@@ -37,9 +37,9 @@ pub(crate) async fn run(
 ) {
     let lane = Lane { out, inbox: Arc::new(Mutex::new(inbox)), board: board.clone() };
     let mut backoff = BACKOFF;
-    for life in 0.. {
+    for life in (0..RUNS_PER_BOOT).cycle() {
         let began = Instant::now();
-        let generation = boot.0.wrapping_mul(RUNS_PER_BOOT).wrapping_add(life % RUNS_PER_BOOT);
+        let generation = boot.0.wrapping_mul(RUNS_PER_BOOT).wrapping_add(life);
         let id = ChitchatId::new(node.to_string(), generation, address(node));
         match spawn_chitchat(settings(&config, id), Vec::new(), &lane).await {
             Ok(gossip) => run_until_failure(&gossip, &config, &board).await,

@@ -9,7 +9,7 @@ use duet_proto::{
     RequestOptions, Stamp, StampWindow, Token,
 };
 use duet_store::{Family, layout};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::world::{EPOCH, NAMESPACE, Violation, World, held, superseded_by_delete};
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use duet_engine_eventual::{Change, Input, Members, Replica, Start};
 use duet_proto::{Boot, NodeId};
 use duet_store::{Family, Store, layout};
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{

@@ -11,7 +11,7 @@ use duet_proto::{
     Action, Element, LeaseChange, LeaseId, Lifetime, Mutation, NodeId, Op, Outcome, Record, Stamp, TypedAction, row,
 };
 use duet_store::{Standing, layout};
-use rand::{Rng, seq::IteratorRandom};
+use rand::{RngExt, seq::IteratorRandom};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{
@@ -61,7 +61,7 @@ impl Outages {
     /// Cuts two members off. Each one starts again with another lag.
     fn restart_site(&mut self) -> BTreeSet<NodeId> {
         let world = &mut self.world;
-        let site = BTreeSet::from_iter(world.members.nodes.iter().copied().choose_multiple(&mut world.rng, 2));
+        let site = BTreeSet::from_iter(world.members.nodes.iter().copied().sample(&mut world.rng, 2));
         world.cut.clear();
         for inside in &site {
             for outside in Vec::from_iter(world.nodes.keys().copied().filter(|node| !site.contains(node))) {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use duet_engine_eventual::{Base, Frontier, Input, Order, Refused, Replica, Ticket};
 use duet_proto::{NodeId, Record, Stamp};
 use duet_store::{Family, layout};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::{
     checks::records,

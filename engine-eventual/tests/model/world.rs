@@ -12,7 +12,7 @@ use duet_engine_eventual::{
 };
 use duet_proto::{Answer, Body, Boot, Epoch, Error, Hlc, NamespaceId, NodeId, Record, Stamp, row};
 use duet_store::{Batch, Edit, Family, RowRange, SharedTime, Snapshot, Standing, Store, layout, memory::MemoryStore};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{

@@ -8,7 +8,7 @@ use raft::{
     RawNode, StateRole,
     eraftpb::{Message, MessageType},
 };
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::group::raft_message;

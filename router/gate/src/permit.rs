@@ -206,7 +206,7 @@ fn within_quotas(access: &NamespaceAccess, tenant: &Tenant, op: &Op, charge: Cha
         // A watch is not counted between two of its requests. It must not end because a new one has taken its place.
         let limit = quota.watches.unwrap_or(u64::MAX);
         let room = if continues { limit.saturating_mul(2) } else { limit };
-        let counted = tenant.watches.fetch_update(Relaxed, Relaxed, |open| (open < room).then_some(open + 1));
+        let counted = tenant.watches.try_update(Relaxed, Relaxed, |open| (open < room).then_some(open + 1));
         counted.map_err(|_| QuotaLimit::Watches(limit))?;
     }
     Ok(())

@@ -6,7 +6,7 @@ use std::{
 };
 
 use duet_proto::{Mode, NamespaceId, NodePhase, Placement, Site};
-use rand::{Rng, SeedableRng, seq::IteratorRandom};
+use rand::{RngExt, SeedableRng, seq::IteratorRandom};
 use rand_chacha::ChaCha8Rng;
 
 use super::{
@@ -153,7 +153,7 @@ fn sixty_four_nodes_with_ten_thousand_namespaces_end_even() {
     let mut model = Model::new(&"abcd".repeat(16), 1);
     for at in 0..10_000 {
         // Eight nodes are new, and one namespace of ten was placed without regard to zones.
-        let zones = if at % 10 == 0 { vec![1, 5, 2] } else { (1..=4).choose_multiple(&mut model.rng, 3) };
+        let zones = if at % 10 == 0 { vec![1, 5, 2] } else { (1..=4).sample(&mut model.rng, 3) };
         let step = if at % 10 == 0 { 8 } else { 4 };
         let members = Vec::from_iter(zones.iter().map(|first| first + step * model.rng.random_range(0..56 / step)));
         let bytes = 1 << model.rng.random_range(10..25);
@@ -188,7 +188,7 @@ fn the_moves_of_any_cluster_end_and_keep_its_copies() {
         for _ in 0..rng.random_range(0..60) {
             let mode = if rng.random() { Mode::Strong } else { Mode::Eventual };
             let replicas = rng.random_range(1..=5);
-            let members = (1..=nodes).choose_multiple(&mut rng, replicas);
+            let members = (1..=nodes).sample(&mut rng, replicas);
             model.add(mode, &members, 1 << rng.random_range(0..34), 1 << rng.random_range(0..16));
             let rules = &mut model.facts.namespaces.last_mut().unwrap().rules;
             rules.automatic = rng.random_bool(0.8);

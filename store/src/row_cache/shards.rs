@@ -12,8 +12,6 @@ use super::Row;
 
 /// The approximate memory of an entry in addition to its bytes.
 const ENTRY_OVERHEAD: usize = 128;
-/// The assumed size of a row, from which the library computes how many displaced keys it remembers.
-const USUAL_ROW_BYTES: usize = 512;
 /// The largest capacity of a shard. When a shard's table doubles, it is rebuilt while all users of the shard wait. For a
 /// million rows this takes half a second.
 const SHARD_BYTES: usize = 64 << 20;
@@ -56,10 +54,7 @@ impl Shards {
     pub(super) fn new(bytes: usize) -> Shards {
         let count = bytes.div_ceil(SHARD_BYTES).max(8).next_power_of_two();
         let each = bytes / count;
-        let shard = |_| Shard {
-            rows: Cache::with_weighter(each / USUAL_ROW_BYTES, each as u64, Weight),
-            versions: [0; VERSIONS],
-        };
+        let shard = |_| Shard { rows: Cache::with_weighter(each as u64, Weight), versions: [0; VERSIONS] };
         Shards {
             shards: (0..count).map(shard).map(RwLock::new).collect(),
             max_bytes: (each / 2).saturating_sub(ENTRY_OVERHEAD),

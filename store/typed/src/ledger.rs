@@ -13,7 +13,7 @@ use duet_proto::{
     Action, ActionResult, BatchResult, Class, Element, Entry, Item, KeyRange, Kind, NodeId, Op, Stamp, TypedAction,
     number, origin,
 };
-use rand::Rng;
+use rand::RngExt;
 
 /// A value is replaced by another one after this many additions, so that its numbers fit 64 bits.
 const ADDITIONS: usize = 30;
@@ -145,7 +145,7 @@ impl Ledger {
     }
 
     /// Returns the next request with its number. Its outcome counts as unknown until it is [answered](Ledger::answered).
-    pub fn draw(&mut self, rng: &mut impl Rng) -> (usize, Op) {
+    pub fn draw(&mut self, rng: &mut impl RngExt) -> (usize, Op) {
         let place = &mut self.active[rng.random_range(0..ACTIVE)];
         let index = match place.filter(|index| self.values[*index].additions < ADDITIONS && !rng.random_ratio(1, 40))
         {

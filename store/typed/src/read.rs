@@ -216,7 +216,8 @@ fn items(rows: &dyn Rows, range: KeyRange, limit: ScanLimit, mut passes: usize) 
             Group::Element(parts) => {
                 let key = &parts.element.key;
                 let known = match current.take() {
-                    Some((of, life)) => Some(life).filter(|_| of == key).unwrap_or_default(),
+                    Some((of, life)) if of == key => life,
+                    Some(_) => Default::default(),
                     // The range may begin after the lifetime of its first value.
                     None => life(rows, key)?,
                 };

@@ -6,6 +6,10 @@
   <version>1</version>
   <description>The libraries of programs with jetcd. Java compiles the programs when it runs them.</description>
 
+  <properties>
+    <maven.compiler.release>25</maven.compiler.release>
+  </properties>
+
   <dependencies>
     <dependency>
       <groupId>io.etcd</groupId>

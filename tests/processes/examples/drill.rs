@@ -25,7 +25,7 @@ use duet_kit::{
     Cluster, Host, KUBE_TOKEN, Layout, PATIENCE, Port, go_program, installed, kube_apiserver, post, until,
 };
 use futures::{StreamExt, TryStreamExt, stream};
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -7,7 +7,7 @@ use duet_client::{Client, Namespace, NewNamespace};
 use duet_kit::{Cluster, Layout, Ledger, PATIENCE, Writers, converged, leader, retry_until_answered};
 use duet_proto::{Consistency, DataRequest, Epoch, Error, NamespaceName, Op, Outcome, Request, Response};
 use nix::sys::signal::Signal;
-use rand::Rng;
+use rand::RngExt;
 
 /// The namespace of every test here.
 const NAMESPACE: &str = "orders";

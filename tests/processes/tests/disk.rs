@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use duet_client::{Client, ClientError, Namespace, NewNamespace};
 use duet_kit::{Cluster, Direct, Disk, Layout, Ledger, PATIENCE, Writers, converged, leader};
 use duet_proto::{Consistency, Error};
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 /// The namespace of every test here.

@@ -17,7 +17,7 @@ use duet_store::{
     rocks::{RocksOptions, RocksStore},
 };
 use futures::{StreamExt, TryStreamExt, stream};
-use rand::Rng;
+use rand::RngExt;
 
 /// The eventual namespace of every test here.
 const EVENTS: &str = "events";

@@ -101,7 +101,7 @@ fn without_root_what_is_missing_is_named() {
     machine.sudo();
     let output = machine.deps();
     assert_eq!(output.status.code(), Some(1));
-    let expected = "run as root: apt-get install -y g++ libclang-dev protobuf-compiler";
+    let expected = "run as root: apt-get install -y g++ libclang-dev protobuf-compiler libprotobuf-dev";
     assert!(stderr(&output).contains(expected), "{}", stderr(&output));
     assert_eq!(machine.asked(), "");
 }

@@ -15,7 +15,7 @@ use duet_proto::{
     Request, Resource, Response, Role, ScanLimit, limits, wire,
 };
 use duet_transport::{CertificateAuthority, Identity, Tls, Validity};
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 /// The namespace of every test here.

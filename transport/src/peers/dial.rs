@@ -11,7 +11,7 @@ use duet_proto::{
 };
 use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, ConnectionError};
-use rand::Rng;
+use rand::RngExt;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::Notify,

@@ -58,12 +58,8 @@ pub async fn run(options: &Demo, globals: &Globals) -> Result<Exit, Failure> {
     }
     let temporary = std::env::temp_dir().join(format!("duet-demo-{}", std::process::id()));
     let dir = options.dir.clone().unwrap_or_else(|| temporary.clone());
-    let playground = args::Playground {
-        nodes: Some(3),
-        dir,
-        base_port: Some(0).filter(|_| options.dir.is_none()),
-        ..Default::default()
-    };
+    let playground =
+        args::Playground { nodes: Some(3), dir, base_port: options.dir.is_none().then_some(0), ..Default::default() };
     let mut nodes = Playground::prepare(&playground, true)?;
     let data = options.data.clone().map_or_else(|| write_characters(nodes.dir()), Ok)?;
     let result = tokio::select! {

@@ -16,7 +16,7 @@ use super::{
 use crate::export::format::GUARDED_HEADING;
 
 /// Separators that are tried, if none is named.
-const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
+const SEPARATORS: [u8; 4] = *b",;\t|";
 
 /// How a file is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,14 +6,14 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Concatenate, ParamSpec, Self, Unpack
+from typing import Any, Concatenate, Self, Unpack
 
 import httpx
 
 from . import _admin, _batches, _conflicts, _deferred, _keys, _lists, _locks, _sockets, _typed
 from ._arguments import Data
 from ._blocking_runner import Runner, start_thread
-from ._effects import Operation, Stopped, T
+from ._effects import Operation, Stopped
 from ._handles import ClientBase, NamespaceBase
 from ._leases import LeaseBase, LeaseState
 from ._mirrors import MirrorBase
@@ -24,26 +24,26 @@ from ._target import Target
 from ._values import Event
 from ._watches import WatchBase
 
-P = ParamSpec("P")
 
-
-def _on_cluster(operation: Callable[Concatenate[Nodes, P], Operation[T]]) -> Callable[Concatenate["Client", P], T]:
+def _on_cluster[**P, T](operation: Callable[Concatenate[Nodes, P], Operation[T]]) -> Callable[Concatenate[Client, P], T]:
     @functools.wraps(operation)
-    def method(self: "Client", /, *args: P.args, **options: P.kwargs) -> T:
+    def method(self: Client, /, *args: P.args, **options: P.kwargs) -> T:
         return Runner(self._pools).run(operation(self._nodes, *args, **options))
 
     return method
 
 
-def _on_data(operation: Callable[Concatenate[Target, P], Operation[T]]) -> Callable[Concatenate["Namespace", P], T]:
+def _on_data[**P, T](operation: Callable[Concatenate[Target, P], Operation[T]]) -> Callable[Concatenate[Namespace, P], T]:
     @functools.wraps(operation)
-    def method(self: "Namespace", /, *args: P.args, **options: P.kwargs) -> T:
+    def method(self: Namespace, /, *args: P.args, **options: P.kwargs) -> T:
         return Runner(self._pools).run(operation(self._target, *args, **options))
 
     return method
 
 
-def _in_pages(operation: Callable[Concatenate[Target, P], _lists.Pages[T]]) -> Callable[Concatenate["Namespace", P], Iterator[T]]:
+def _in_pages[**P, T](
+    operation: Callable[Concatenate[Target, P], _lists.Pages[T]],
+) -> Callable[Concatenate[Namespace, P], Iterator[T]]:
     def iterate(pools: Pools[httpx.Client], page: _lists.Pages[T]) -> Iterator[T]:
         cursor = None
         while True:
@@ -53,7 +53,7 @@ def _in_pages(operation: Callable[Concatenate[Target, P], _lists.Pages[T]]) -> C
                 return
 
     @functools.wraps(operation)
-    def method(self: "Namespace", /, *args: P.args, **options: P.kwargs) -> Iterator[T]:
+    def method(self: Namespace, /, *args: P.args, **options: P.kwargs) -> Iterator[T]:
         return iterate(self._pools, operation(self._target, *args, **options))
 
     return method
@@ -62,7 +62,7 @@ def _in_pages(operation: Callable[Concatenate[Target, P], _lists.Pages[T]]) -> C
 class Client(ClientBase[httpx.Client]):
     """A client of a cluster. Use one for the whole program. After a fork, the child opens its own connections."""
 
-    def namespace(self, name: str) -> "Namespace":
+    def namespace(self, name: str) -> Namespace:
         """Returns a namespace, without a request. All handles with this name share one session."""
         return Namespace(self._pools, self._target(name))
 
@@ -142,7 +142,7 @@ class Namespace(NamespaceBase[httpx.Client]):
     run_again = _on_data(_deferred.run_again)
     dismiss_deferred = _on_data(_deferred.dismiss_deferred)
 
-    def watch(self, *, after: str | None = None, **options: Unpack[Watching]) -> "Watch":
+    def watch(self, *, after: str | None = None, **options: Unpack[Watching]) -> Watch:
         """Begins a watch, which has every change after this call. `after` is the cursor of an earlier watch."""
         watch = Watch(self._pools, self._target, after, options)
         try:
@@ -153,18 +153,18 @@ class Namespace(NamespaceBase[httpx.Client]):
             raise
         return watch
 
-    def mirror(self, prefix: Data) -> "Mirror":
+    def mirror(self, prefix: Data) -> Mirror:
         """Returns a complete local copy of the plain keys with a prefix. A watch keeps it current until it is closed."""
         mirror = Mirror(self._target, prefix, self._pools, functools.partial(start_thread, self._pools))
         Runner(self._pools).run(mirror._open())
         return mirror
 
-    def lease(self, ttl: float) -> "Lease":
+    def lease(self, ttl: float) -> Lease:
         """Creates a lease that is renewed until it is revoked. It needs a strong namespace."""
         state = Runner(self._pools).run(LeaseState(self._target, ttl).grant())
         return Lease(self._pools, state)
 
-    def lock(self, name: Data, *, value: Data = b"", ttl: float = 10, wait: float = math.inf) -> "Lock":
+    def lock(self, name: Data, *, value: Data = b"", ttl: float = 10, wait: float = math.inf) -> Lock:
         """Waits for a lock. After `wait`, it raises `locked`. If this process dies, the lock is free after `ttl`."""
         place = Runner(self._pools).run(_locks.Waiter(self._target, name, value, ttl, wait).acquire())
         return Lock(Lease(self._pools, place.lease), place.token, place.key, place.version)

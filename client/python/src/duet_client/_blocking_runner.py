@@ -8,7 +8,7 @@ from typing import Any
 
 import httpx
 
-from ._effects import Await, Effect, Operation, Receive, Send, Signal, Spawn, Stopped, T, Wait, time_until
+from ._effects import Await, Effect, Operation, Receive, Send, Signal, Spawn, Stopped, Wait, time_until
 from ._forks import Owner, note_socket, protect
 from ._pools import Pool, Pools, is_reusable
 from ._sockets import bounded, wait_for_any
@@ -28,7 +28,7 @@ class Runner:
             pools.stop_at_close(stop)
             protect(self)
 
-    def run(self, operation: Operation[T]) -> T:
+    def run[T](self, operation: Operation[T]) -> T:
         """Returns the result of an operation. Raises `Stopped` once the runner's signal is set."""
         resume: Callable[[Any], Effect] = operation.send
         outcome: object = None

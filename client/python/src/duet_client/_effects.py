@@ -13,11 +13,9 @@ import time
 from collections.abc import Awaitable, Callable, Generator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
-
-T = TypeVar("T")
 
 
 class Signal:
@@ -75,7 +73,7 @@ class Wait:
 class Spawn:
     """Runs an operation in the background until `stop` is set. The end of the operation or of the client sets `stop`, too."""
 
-    operation: "Operation[None]"
+    operation: Operation[None]
     stop: Signal
 
 
@@ -87,7 +85,7 @@ class Await:
 
 
 Effect = Send | Receive | Wait | Spawn | Await
-Operation = Generator[Effect, Any, T]
+type Operation[T] = Generator[Effect, Any, T]
 
 
 class Stopped(BaseException):

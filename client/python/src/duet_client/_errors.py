@@ -54,7 +54,7 @@ def problem(status: int, body: bytes) -> DuetError:
         details = json.loads(body)
         error = CompareFailed if details["code"] == "compare_failed" else DuetError
         return error(details["code"], details["class"], details["detail"])
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         kind: Kind = "unknown" if status >= 500 else "caller"
         if status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS):
             kind = "retry"

@@ -11,7 +11,7 @@ from urllib.parse import quote, urlencode
 import httpx
 
 from ._arguments import span, to_bytes
-from ._effects import Operation, Send, T, pause, time_until
+from ._effects import Operation, Send, pause, time_until
 from ._errors import DuetError, OutcomeUnknown, invalid, problem, timed_out
 from ._nodes import Nodes, Route
 from ._unsettled import Footprint
@@ -261,7 +261,7 @@ class Call:
             self._nodes.token = None
 
 
-def ignoring(code: str, operation: Operation[T]) -> Operation[T | None]:
+def ignoring[T](code: str, operation: Operation[T]) -> Operation[T | None]:
     """Turns the error with this code into `None`."""
     try:
         return (yield from operation)

@@ -62,7 +62,7 @@ class Feed:
                 raise timed_out("the watch has delivered too little; check whether a proxy buffers its events")
             self._target.route.avoid(self._target.route.node)
 
-    def _connect(self, deadline: float) -> Operation["_Parser"]:
+    def _connect(self, deadline: float) -> Operation[_Parser]:
         yield pause(min(random.uniform(0.5, 1) * self._backoff, time_until(deadline)))
         self._backoff = min(2 * self._backoff or _FIRST_BACKOFF, _LONGEST_BACKOFF)
 
@@ -73,7 +73,7 @@ class Feed:
             raise DuetError("http_error", "retry", "the server has answered a watch with something other than events")
         return _Parser()
 
-    def _read(self, parser: "_Parser", deadline: float) -> Operation[Group | None]:
+    def _read(self, parser: _Parser, deadline: float) -> Operation[Group | None]:
         """Returns `None` if the stream ends first. The events of the broken group then come again."""
         events = []
         while True:

@@ -12,12 +12,10 @@ Both compare process ids at each use, because a server that is written in C can 
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Generic, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
 from ._errors import ForkError
-
-T = TypeVar("T")
 
 _generation = 0
 """The number of forks that have led to this process. A process can get the id of an ancestor that has ended."""
@@ -52,7 +50,7 @@ class Owner:
             raise ForkError("forked", "caller", message)
 
 
-class PerProcess(Generic[T]):
+class PerProcess[T]:
     """A value that each process creates at its first use. The values of ancestors stay untouched."""
 
     def __init__(self, create: Callable[[], T]) -> None:

@@ -2,20 +2,20 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Generic, Self
+from typing import Any, Self
 
 import httpx
 
 from . import _environment
 from ._arguments import exclusive, string
 from ._nodes import Nodes
-from ._pools import Http, Pools
+from ._pools import Connection, Pools
 from ._session import Session
 from ._target import Target
 from ._tuning import Freshness, Tuning
 
 
-class ClientBase(Generic[Http]):
+class ClientBase[Http: Connection]:
     def __init__(
         self,
         addresses: str | Sequence[str],
@@ -63,7 +63,7 @@ class ClientBase(Generic[Http]):
         return Target(self._nodes, namespace, namespace.default_session, Tuning(self._nodes.timeout), namespace.route)
 
 
-class NamespaceBase(Generic[Http]):
+class NamespaceBase[Http: Connection]:
     def __init__(self, pools: Pools[Http], target: Target) -> None:
         self._pools = pools
         self._target = target

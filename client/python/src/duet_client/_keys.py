@@ -7,7 +7,7 @@ import random
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import Any, Final, Literal, TypedDict, TypeVar, Unpack
+from typing import Any, Final, Literal, TypedDict, Unpack
 
 from ._arguments import Data, exclusive, flag, opaque, to_bytes, to_key, ttl_span, wrong_type
 from ._effects import Await, Operation, pause
@@ -27,8 +27,6 @@ class Delete(enum.Enum):
 
 DELETE: Final = Delete.DELETE
 """The result with which the function of an update deletes its key."""
-
-Updated = TypeVar("Updated", bound=Data | Delete)
 
 
 class Put(TypedDict, total=False):
@@ -88,7 +86,9 @@ def revision(target: Target) -> Operation[int]:
     return int(response.json()["revision"])
 
 
-def update(target: Target, key: Data, function: Callable[[Entry | None], Awaitable[Updated] | Updated]) -> Operation[Updated]:
+def update[Updated: Data | Delete](
+    target: Target, key: Data, function: Callable[[Entry | None], Awaitable[Updated] | Updated]
+) -> Operation[Updated]:
     """Replaces a value by the result of a function, atomically, and returns that result. It needs a strong namespace.
 
     The function gets the entry or `None`, and returns `DELETE` to delete the key. The key keeps its TTL or its lease.

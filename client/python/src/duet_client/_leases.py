@@ -30,7 +30,7 @@ class LeaseState:
     def check_owner(self) -> None:
         self.owner.check("this lease or lock", "take a new one in this process")
 
-    def grant(self) -> Operation["LeaseState"]:
+    def grant(self) -> Operation[LeaseState]:
         call = self._target.call(Request("POST", "leases", {"ttl": span(self.ttl, "ttl")}))
         self.id = (yield from call.run()).json()["id"]
         # The cluster counts the time from a later moment, so this client notices the end first.

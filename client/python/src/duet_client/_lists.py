@@ -4,13 +4,13 @@ from collections.abc import Callable
 from typing import Any, Unpack
 
 from ._arguments import Data, to_key
-from ._effects import Operation, T
+from ._effects import Operation
 from ._exchange import Request
 from ._options import Count, Elements, Paging, ReadMany, Scan, parameters
 from ._target import Target
 from ._values import Entry, from_row, from_text
 
-Pages = Callable[[str | None], Operation[tuple[list[T], str | None]]]
+type Pages[T] = Callable[[str | None], Operation[tuple[list[T], str | None]]]
 """Takes a cursor, and returns a page with the next cursor."""
 _PAGE_SIZE = 1000
 
@@ -55,7 +55,7 @@ def history(target: Target, key: Data, **options: Unpack[Paging]) -> Pages[Entry
     return _pages(target, "history/", parameters(options, Paging, key=to_key(key)), from_row)
 
 
-def _pages(target: Target, path: str, query: dict[str, Any], convert: Callable[[Any], T]) -> Pages[T]:
+def _pages[T](target: Target, path: str, query: dict[str, Any], convert: Callable[[Any], T]) -> Pages[T]:
     remaining: int | None = query.pop("limit", None)
     page_size: int | None = query.pop("page_size", None)
 

@@ -65,7 +65,7 @@ class Nodes:
         self._unreachable: set[int] = set()
         self._last_reached = 0
 
-    def namespace(self, name: str) -> "SharedNamespace":
+    def namespace(self, name: str) -> SharedNamespace:
         path = path_of(name)
         return self._namespaces.get(path) or self._namespaces.setdefault(path, SharedNamespace(self, path, self._max_connections))
 

@@ -9,7 +9,7 @@ import ipaddress
 import threading
 from collections import defaultdict
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 from weakref import WeakSet
 
 import httpx
@@ -18,7 +18,7 @@ from ._arguments import exclusive, flag, known, wrong_type
 from ._effects import Signal
 from ._forks import Owner, PerProcess, protect
 
-Http = TypeVar("Http", bound=httpx.Client | httpx.AsyncClient)
+type Connection = httpx.Client | httpx.AsyncClient
 Loop = asyncio.AbstractEventLoop | None
 
 _LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=64)
@@ -27,7 +27,7 @@ _FOR_TRANSPORT = ["verify", "cert", "http1", "http2", "limits", "proxy"]
 _FOR_CLIENT = ["auth", "default_encoding", "event_hooks", "follow_redirects", "max_redirects", "mounts", "transport", "trust_env"]
 
 
-class Pools(Generic[Http]):
+class Pools[Http: Connection]:
     """One pool for each process and event loop that uses a client."""
 
     def __init__(self, create: Callable[..., Http], options: dict[str, Any]) -> None:
@@ -58,7 +58,7 @@ class Pools(Generic[Http]):
         # Invalid options fail here, and not at the first request.
         self._connect("localhost")
 
-    def get(self, loop: Loop = None) -> "Pool[Http]":
+    def get(self, loop: Loop = None) -> Pool[Http]:
         """Returns the pool of this process and loop."""
         self.check_open()
         pools = self._pools.get()
@@ -106,7 +106,7 @@ class Pools(Generic[Http]):
         return connection
 
 
-class Pool(Generic[Http]):
+class Pool[Http: Connection]:
     """The connections of one process and event loop. Taking a connection never waits."""
 
     def __init__(self, connect: Callable[[str], Http], most_idle: int | None, shares_transport: bool) -> None:

@@ -29,7 +29,7 @@ class Target:
     deadline: float | None = None
     """The end of all requests. Without it, each request gets the whole timeout."""
 
-    def with_deadline(self) -> "Target":
+    def with_deadline(self) -> Target:
         """Returns a target whose requests share one timeout, which begins now."""
         return replace(self, deadline=self.ends())
 

@@ -20,7 +20,7 @@ class Tuning:
     copies: int | None = None
     age: float = 0
 
-    def changed(self, freshness: Freshness | None = None, copies: int | None = None, timeout: float | None = None) -> "Tuning":
+    def changed(self, freshness: Freshness | None = None, copies: int | None = None, timeout: float | None = None) -> Tuning:
         """Returns a copy with these choices, and with an age of its own."""
         tuning = replace(self, age=0)
         if freshness == "default":

@@ -5,14 +5,14 @@ import functools
 import math
 from collections.abc import AsyncIterator, Callable, Coroutine
 from dataclasses import dataclass
-from typing import Any, Concatenate, ParamSpec, Self, Unpack
+from typing import Any, Concatenate, Self, Unpack
 
 import httpx
 
 from . import _admin, _batches, _conflicts, _deferred, _keys, _lists, _locks, _typed
 from ._arguments import Data
 from ._asyncio_runner import Runner, close_connections, join_stopped_tasks, start_thread
-from ._effects import Operation, T
+from ._effects import Operation
 from ._handles import ClientBase, NamespaceBase
 from ._leases import LeaseBase, LeaseState
 from ._mirrors import MirrorBase
@@ -23,32 +23,30 @@ from ._target import Target
 from ._values import Event
 from ._watches import WatchBase
 
-P = ParamSpec("P")
 
-
-def _on_cluster(
+def _on_cluster[**P, T](
     operation: Callable[Concatenate[Nodes, P], Operation[T]],
-) -> Callable[Concatenate["Client", P], Coroutine[Any, Any, T]]:
+) -> Callable[Concatenate[Client, P], Coroutine[Any, Any, T]]:
     @functools.wraps(operation)
-    async def method(self: "Client", /, *args: P.args, **options: P.kwargs) -> T:
+    async def method(self: Client, /, *args: P.args, **options: P.kwargs) -> T:
         return await Runner(self._pools).run(operation(self._nodes, *args, **options))
 
     return method
 
 
-def _on_data(
+def _on_data[**P, T](
     operation: Callable[Concatenate[Target, P], Operation[T]],
-) -> Callable[Concatenate["Namespace", P], Coroutine[Any, Any, T]]:
+) -> Callable[Concatenate[Namespace, P], Coroutine[Any, Any, T]]:
     @functools.wraps(operation)
-    async def method(self: "Namespace", /, *args: P.args, **options: P.kwargs) -> T:
+    async def method(self: Namespace, /, *args: P.args, **options: P.kwargs) -> T:
         return await Runner(self._pools).run(operation(self._target, *args, **options))
 
     return method
 
 
-def _in_pages(
+def _in_pages[**P, T](
     operation: Callable[Concatenate[Target, P], _lists.Pages[T]],
-) -> Callable[Concatenate["Namespace", P], AsyncIterator[T]]:
+) -> Callable[Concatenate[Namespace, P], AsyncIterator[T]]:
     async def iterate(pools: Pools[httpx.AsyncClient], page: _lists.Pages[T]) -> AsyncIterator[T]:
         cursor = None
         while True:
@@ -59,7 +57,7 @@ def _in_pages(
                 return
 
     @functools.wraps(operation)
-    def method(self: "Namespace", /, *args: P.args, **options: P.kwargs) -> AsyncIterator[T]:
+    def method(self: Namespace, /, *args: P.args, **options: P.kwargs) -> AsyncIterator[T]:
         return iterate(self._pools, operation(self._target, *args, **options))
 
     return method
@@ -68,7 +66,7 @@ def _in_pages(
 class Client(ClientBase[httpx.AsyncClient]):
     """A client of a cluster. Use one for the whole program. After a fork, the child opens its own connections."""
 
-    def namespace(self, name: str) -> "Namespace":
+    def namespace(self, name: str) -> Namespace:
         """Returns a namespace, without a request. All handles with this name share one session."""
         return Namespace(self._pools, self._target(name))
 
@@ -148,7 +146,7 @@ class Namespace(NamespaceBase[httpx.AsyncClient]):
     run_again = _on_data(_deferred.run_again)
     dismiss_deferred = _on_data(_deferred.dismiss_deferred)
 
-    async def watch(self, *, after: str | None = None, **options: Unpack[Watching]) -> "Watch":
+    async def watch(self, *, after: str | None = None, **options: Unpack[Watching]) -> Watch:
         """Begins a watch, which has every change after this call. `after` is the cursor of an earlier watch."""
         watch = Watch(self._pools, self._target, after, options)
         try:
@@ -159,18 +157,18 @@ class Namespace(NamespaceBase[httpx.AsyncClient]):
             raise
         return watch
 
-    async def mirror(self, prefix: Data) -> "Mirror":
+    async def mirror(self, prefix: Data) -> Mirror:
         """Returns a complete local copy of the plain keys with a prefix. A watch keeps it current until it is closed."""
         mirror = Mirror(self._target, prefix, self._pools, functools.partial(start_thread, self._pools))
         await Runner(self._pools).run(mirror._open())
         return mirror
 
-    async def lease(self, ttl: float) -> "Lease":
+    async def lease(self, ttl: float) -> Lease:
         """Creates a lease that is renewed until it is revoked. It needs a strong namespace."""
         state = await Runner(self._pools).run(LeaseState(self._target, ttl).grant())
         return Lease(self._pools, state)
 
-    async def lock(self, name: Data, *, value: Data = b"", ttl: float = 10, wait: float = math.inf) -> "Lock":
+    async def lock(self, name: Data, *, value: Data = b"", ttl: float = 10, wait: float = math.inf) -> Lock:
         """Waits for a lock. After `wait`, it raises `locked`. If this process dies, the lock is free after `ttl`."""
         place = await Runner(self._pools).run(_locks.Waiter(self._target, name, value, ttl, wait).acquire())
         return Lock(Lease(self._pools, place.lease), place.token, place.key, place.version)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use duet_proto::{Element, ItemScan, KeyRange, TypedAction};
 use duet_typed::{Editor, Planted};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::{Replica, expire, put};

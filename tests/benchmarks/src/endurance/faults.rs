@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use duet_client::{Admin, Mode, NodeId, Phase};
 use duet_kit::leader;
 use nix::sys::signal::Signal;
-use rand::{Rng, SeedableRng, seq::SliceRandom};
+use rand::{RngExt, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
 use serde::Serialize;
 use tokio::time::sleep;

@@ -12,7 +12,7 @@ use anyhow::{Result, ensure};
 use duet_client::{Consistency, KeyRange, Namespace, NodeId};
 use duet_kit::checker::{Expected, Step};
 use futures::future::join_all;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::{

@@ -145,7 +145,7 @@ impl Model for Registers {
     }
 
     fn step(state: &Self::State, (step, left): &Self::Op) -> (bool, Self::State) {
-        if left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
+        if left.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
             return (false, Vec::new());
         }
         let holds = step.compares.iter().all(|(key, expected)| match (get(state, *key), expected) {

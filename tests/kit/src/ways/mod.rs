@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use duet_client::{Class, Stamp};
 use duet_proto::LeaseId;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::checker::Value;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use duet_client::{Class, Client, Consistency, NewNamespace};
 use duet_proto::{NodeId, Retention, Role};
-use rand::{Rng, SeedableRng, seq::SliceRandom};
+use rand::{RngExt, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::sleep;
 

@@ -8,7 +8,7 @@ use duet_front::Caller;
 use duet_proto::{Error, KeyRange, Mode, NodeId, Retention, Role, portion::Shrunk};
 use duet_store::{Family, View, layout};
 use futures::{StreamExt, stream::BoxStream};
-use rand::{Rng, SeedableRng, seq::SliceRandom};
+use rand::{RngExt, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::sleep;
 use tonic::{Request, Status};
@@ -137,7 +137,7 @@ async fn switch_both(run: &Run) -> Result<(), String> {
     one.and(other).map(drop).map_err(text)
 }
 
-fn some_time(rng: &mut impl Rng, longest_ms: u64) -> Duration {
+fn some_time(rng: &mut impl RngExt, longest_ms: u64) -> Duration {
     Duration::from_millis(rng.random_range(0..longest_ms))
 }
 

@@ -9,7 +9,7 @@ use axum::{
 use duet_client::NewNamespace;
 use duet_front::Caller;
 use duet_proto::Mode;
-use rand::{Rng, SeedableRng, seq::IteratorRandom};
+use rand::{RngExt, SeedableRng, seq::IteratorRandom};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep};
 

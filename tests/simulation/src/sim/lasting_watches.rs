@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duet_client::{Changes, Event, KeyRange, Namespace, NewNamespace};
 use duet_proto::{NodeId, Stamp};
 use futures::TryStreamExt;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{sleep, timeout};
 
@@ -89,7 +89,7 @@ async fn move_replicas(run: &mut Run) -> Result<(), String> {
 
 /// Changes some keys, and then goes on to others. So no later write hides a missed one.
 async fn write(app: &Namespace, rng: &mut ChaCha8Rng) {
-    for number in 0_u32.. {
+    for number in 0..u32::MAX {
         let key = format!("busy/{}", number / 4 + rng.random_range(0..4));
         let written = match rng.random_range(0..4) {
             0 => app.delete(key).await,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use duet_client::{KeyRange, List, Listed, Namespace, NewNamespace, Retention};
 use duet_proto::Mode;
 use futures::TryStreamExt;
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use super::{

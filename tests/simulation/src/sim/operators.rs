@@ -15,7 +15,7 @@ use bytes::Bytes;
 use duet_client::{Client, KeyRange, Namespace, NewNamespace};
 use duet_proto::{Mode, NodeId, Retention, Role};
 use futures::{TryStreamExt, future::join_all};
-use rand::{Rng, SeedableRng, seq::SliceRandom};
+use rand::{RngExt, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep};
 

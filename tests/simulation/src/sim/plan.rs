@@ -5,7 +5,7 @@ use std::time::Duration;
 use duet_proto::{Build, Level};
 use duet_store::memory::Fault as DiskFault;
 use duet_transport::sim::Bottleneck;
-use rand::{Rng, SeedableRng, seq::SliceRandom};
+use rand::{RngExt, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
 
 /// All properties of a run. The seed determines them.

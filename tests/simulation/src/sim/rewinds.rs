@@ -11,7 +11,7 @@ use duet_client::{KeyRange, Namespace, NewNamespace};
 use duet_proto::{Error, Mode, Phase, Retention, portion::Shrunk};
 use duet_store::WallClock;
 use futures::TryStreamExt;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::sleep;
 

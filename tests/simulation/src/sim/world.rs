@@ -24,7 +24,7 @@ use duet_transport::{
     sim::{Link, SimNet},
 };
 use parking_lot::Mutex;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
     task::JoinSet,

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use duet_proto::Mode;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Progress, Simulation};
 use crate::sim::{self, AvailabilityCase, Bug, Fault, Feature, Finding, Plan, ProductPlan, SessionCase};

@@ -10,7 +10,7 @@ use duet_etcd::wire::etcdserverpb::{
 use duet_front::Caller;
 use duet_proto::{Entry, NamespaceName};
 use futures::StreamExt;
-use rand::{Rng, seq::IteratorRandom};
+use rand::{RngExt, seq::IteratorRandom};
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Request};
 

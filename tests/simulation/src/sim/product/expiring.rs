@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duet_client::Namespace;
-use rand::Rng;
+use rand::RngExt;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, sleep_until, timeout_at},

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rand::Rng;
+use rand::RngExt;
 
 /// A part of the product that a run may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,7 +102,7 @@ impl Feature {
     ];
 
     /// Draws about half of the features. Every run has small portions, and ends with a restore.
-    pub(super) fn draw(rng: &mut impl Rng) -> BTreeSet<Feature> {
+    pub(super) fn draw(rng: &mut impl RngExt) -> BTreeSet<Feature> {
         let mut drawn = BTreeSet::from([Feature::SmallPortions, Feature::Restore]);
         for (feature, _) in Feature::ALL {
             let often = matches!(feature, Feature::Switches | Feature::Exclusions | Feature::Faults);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duet_client::{ActionResult, Client, ClientError, Element, Item, KeyRange, NamespacePolicy, Retention};
 use duet_proto::{Mode, RightsTable, Role};
 use futures::TryStreamExt;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{
     ADMIN, Task,
@@ -17,7 +17,7 @@ use crate::sim::{World, duet, text, until};
 /// The number of records of each type in the file of an import.
 const RECORDS: i64 = 3;
 
-fn moment(rng: &mut impl Rng, longest_ms: u64) -> Option<Duration> {
+fn moment(rng: &mut impl RngExt, longest_ms: u64) -> Option<Duration> {
     Some(Duration::from_millis(rng.random_range(0..longest_ms)))
 }
 
@@ -170,7 +170,7 @@ pub(super) struct Backup {
 }
 
 impl Backup {
-    pub(super) async fn take(client: &Client, rng: &mut impl Rng) -> Result<Backup, String> {
+    pub(super) async fn take(client: &Client, rng: &mut impl RngExt) -> Result<Backup, String> {
         let folder = || tempfile::tempdir().map_err(text);
         drop(duet(client, &["backup"], folder()?.path(), moment(rng, 100)).await);
         let folder = until(async || {
@@ -185,7 +185,7 @@ impl Backup {
     }
 
     /// Restores it into a new cluster, and compares the two. Returns the number of records.
-    pub(super) async fn restore(&self, world: &mut World, rng: &mut impl Rng) -> Result<usize, String> {
+    pub(super) async fn restore(&self, world: &mut World, rng: &mut impl RngExt) -> Result<usize, String> {
         let (client, path) = (world.client(ADMIN, Role::Admin).await?, self.folder.path());
         for longest_ms in [300, 1500] {
             drop(duet(&client, &["restore", "--yes"], path, moment(rng, longest_ms)).await);

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use duet_client::{Age, Freshness, Namespace, Stamp};
 use parking_lot::Mutex;
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 use tokio::time::Instant;
 
 use super::{ProductPlan, Task, expiring::Precision, plain::SwitchedSpace};

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use duet_client::Namespace;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use tokio::{task::JoinHandle, time::sleep};
 
 use super::{Feature, ProductPlan, Task};

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use duet_client::Admin;
 use duet_proto::{Mode, NodeId, Phase, Token};
 use parking_lot::Mutex;
-use rand::{Rng, seq::IteratorRandom};
+use rand::{RngExt, seq::IteratorRandom};
 use tokio::time::sleep;
 
 use super::{Task, plain::SwitchedSpace};
@@ -30,7 +30,7 @@ pub(super) async fn change(
     let mut changes = 0;
     while task.pause(3000).await {
         let Ok(info) = admin.namespace(&space.name).await else { continue };
-        let mut members = (1..=nodes).map(NodeId).choose_multiple(&mut task.rng, 3);
+        let mut members = (1..=nodes).map(NodeId).sample(&mut task.rng, 3);
         members.sort_unstable();
         space.leavers.lock().extend((1..=nodes).map(NodeId).filter(|node| !members.contains(node)));
         // The catalog refuses it during a switch.
@@ -76,7 +76,7 @@ pub(super) async fn replace_disk(
     world: &mut World,
     admin: &Admin,
     spaces: &[Arc<SwitchedSpace>],
-    rng: &mut impl Rng,
+    rng: &mut impl RngExt,
 ) -> Result<(), String> {
     let lost = spaces[0].members().into_iter().choose(rng).ok_or("the namespace has no members")?;
     world.remove(lost.0);

@@ -48,7 +48,7 @@ use futures::{
     TryStreamExt,
     future::{OptionFuture, join_all},
 };
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
     task::JoinHandle,

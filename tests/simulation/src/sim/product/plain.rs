@@ -21,7 +21,7 @@ use duet_kit::checker::{
 };
 use duet_proto::{Epoch, Error, Mode, NamespaceId, NodeId, Role, Stamp, SwitchPast};
 use parking_lot::{Mutex, MutexGuard};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
     task::JoinHandle,

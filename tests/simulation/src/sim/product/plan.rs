@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use duet_proto::{Level, Mode};
 use rand::{
-    Rng, SeedableRng,
+    RngExt, SeedableRng,
     seq::{IndexedRandom, IteratorRandom},
 };
 use rand_chacha::ChaCha8Rng;
@@ -142,7 +142,7 @@ impl ProductPlan {
         plan.base.work = plan.base.work.max(Duration::from_secs(14));
 
         let size = rng.random_range(1..=(plan.base.nodes as usize - 1) / 2);
-        let side = (1..=plan.base.nodes).choose_multiple(&mut rng, size);
+        let side = (1..=plan.base.nodes).sample(&mut rng, size);
         let mut millis = |range| Duration::from_millis(rng.random_range(range));
         let at = millis(1000..3000);
         for node in side.clone() {

@@ -17,7 +17,7 @@ use duet_proto::{
 };
 use duet_routing::Routed;
 use futures::TryStreamExt;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::sleep;
 
 use super::Task;

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use duet_client::{Admin, ClientError, Error, Event, KeyRange, Namespace, NewNamespace, Retention, WatchCursor};
 use duet_proto::{KeyChange, Mode, Role};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use tokio::{task::JoinHandle, time::sleep};
 
 use super::{

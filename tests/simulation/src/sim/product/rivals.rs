@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use duet_client::{ActionResult, KeyRange, Namespace, limits};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::sleep;
 
 use super::{Task, plain::SwitchedSpace};

@@ -11,7 +11,7 @@ use std::{
 
 use duet_client::{Admin, ClientError, SwitchInfo};
 use duet_proto::{Class, Error, Mode, NodeId, Phase, Role};
-use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
     task::JoinHandle,

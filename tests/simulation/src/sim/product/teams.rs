@@ -19,7 +19,7 @@ use duet_client::{
 use duet_proto::{NodeId, Role};
 use duet_routing::Routed;
 use futures::{TryStreamExt, future::join_all};
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{sleep, timeout};
 

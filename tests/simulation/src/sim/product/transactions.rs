@@ -18,7 +18,7 @@ use duet_client::{Change, Class, ClientError, Entry, Expect, KeyRange, Namespace
 use duet_kit::checker::{Expected, History, Key, Operation, Step, Value, Verdict, linearizable, stamps_rise};
 use duet_proto::{Error, Mode, Op, Outcome, Stamp};
 use duet_routing::Routed;
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use tokio::{task::JoinHandle, time::sleep};
 

@@ -19,7 +19,7 @@ use duet_routing::Routed;
 use duet_typed::ledger::{Checked, Ledger};
 use futures::TryStreamExt;
 use parking_lot::Mutex;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{task::JoinHandle, time::sleep};
 

@@ -3,7 +3,7 @@
 
 use duet_client::Client;
 use duet_proto::{Build, Level};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::sim::{Plan, World, text, until};
 
@@ -12,7 +12,7 @@ pub(super) async fn roll(
     world: &mut World,
     plan: &Plan,
     operator: &Client,
-    rng: &mut impl Rng,
+    rng: &mut impl RngExt,
 ) -> Result<(), String> {
     let (old, new) = (plan.build(), Build::new("new"));
     let back = if rng.random_ratio(1, 3) { vec![(1, &old), (1, &new)] } else { Vec::new() };

@@ -13,7 +13,7 @@ use duet_front::Caller;
 pub(super) use duet_kit::ways::{Call, Failure, LOCK, Reply};
 use duet_kit::ways::{Values, etcd, http, library};
 use duet_proto::Role;
-use rand::{Rng, seq::IteratorRandom};
+use rand::{RngExt, seq::IteratorRandom};
 use serde_json::Value as Json;
 
 pub(super) use self::workload::{Promises, Workload};
@@ -76,7 +76,7 @@ impl Ways {
     }
 
     /// Returns a route through any running node, on either side of a partition.
-    pub(super) fn any_route(&self, way: Way, rng: &mut impl Rng) -> Route {
+    pub(super) fn any_route(&self, way: Way, rng: &mut impl RngExt) -> Route {
         Route::new(way, self.http.lock().keys().copied().choose(rng).unwrap_or(1))
     }
 

@@ -12,7 +12,7 @@ use std::{
 
 use duet_client::Class;
 use duet_kit::checker::{Expected, History, Key, Operation, Step, Value, Verdict, linearizable};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::{
     task::JoinHandle,
