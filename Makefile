@@ -135,7 +135,7 @@ test-programs: deps
 	$(OPTIMIZED_CARGO) build $(OPTIMIZED) $(PROGRAMS) --test simulation --test model --test models
 
 # The last release, from the repository's history. It shares the compiled dependencies of `make build`, so it gets the present
-# profiles. Its own crates differ in one setting, so that Cargo tells them from the present ones.
+# profiles and versions. Its own crates differ in one setting, so that Cargo tells them from the present ones.
 RELEASED ?= caec20c
 RELEASED_BUILD := $(CARGO_TARGET_DIR)/released/$(RELEASED)
 export DUET_RELEASED_BIN_DIR ?= $(RELEASED_BUILD)/debug
@@ -145,6 +145,7 @@ $(RELEASED_BUILD)/debug/duet:
 	cp .cargo/config.toml $(RELEASED_BUILD)/source/.cargo
 	sed -i '/^\[profile\./,$$d' $(RELEASED_BUILD)/source/Cargo.toml
 	sed -n '/^\[profile\./,$$p' Cargo.toml >>$(RELEASED_BUILD)/source/Cargo.toml
+	cp Cargo.lock $(RELEASED_BUILD)/source && cd $(RELEASED_BUILD)/source && cargo update --quiet --workspace
 	cd $(RELEASED_BUILD)/source && CXX=$(CURDIR)/tools/rocksdb-c++ CARGO_INCREMENTAL=0 \
 	 $(call CARGO_INTO,$(RELEASED_BUILD)) build --locked $(WORKSPACE) $(PROGRAMS) \
 	 $$(sed -n 's/^name = "\(duet-.*\)"/--config profile.dev.package.\1.codegen-units=3/p' Cargo.lock)

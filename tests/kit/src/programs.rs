@@ -33,7 +33,13 @@ pub fn binary(name: &str) -> Result<PathBuf> {
 /// If it does not exist, and cannot be built.
 pub fn test_binary(name: &str) -> Result<PathBuf> {
     let own = env::current_exe()?;
-    let folder = own.ancestors().skip(1).find(|folder| !folder.ends_with("deps") && !folder.ends_with("examples"));
+    // A test is in `build/PACKAGE/HASH/out` below the folder of the programs.
+    let levels = match own.parent().and_then(Path::file_name) {
+        Some(name) if name == "out" => 5,
+        Some(name) if name == "examples" => 2,
+        _ => 1,
+    };
+    let folder = own.ancestors().nth(levels);
     let folder = folder.context("the path of this test has no folder")?;
     // nextest starts a process for each test. They would all wait for Cargo's lock, so `make` builds the programs before.
     if env::var_os("CARGO").is_some() && env::var_os("NEXTEST").is_none() {
