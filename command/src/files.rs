@@ -37,6 +37,17 @@ pub fn private_file() -> OpenOptions {
     options
 }
 
+/// Reads a whole input of at most `limit` bytes. A device or a wrong file must not fill the memory.
+pub fn read_at_most(input: impl io::Read, limit: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    io::Read::read_to_end(&mut input.take(limit as u64 + 1), &mut bytes)?;
+    if bytes.len() > limit {
+        let why = format!("it is larger than the limit of {}", duet_proto::readable::size(limit as u64));
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+    }
+    Ok(bytes)
+}
+
 /// Creates a private folder, with its missing parents. A folder that exists keeps its mode.
 pub fn private_folder(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(PRIVATE_FOLDER).create(path)

@@ -45,11 +45,25 @@ pub struct Written {
     pub expires_ms: u64,
 }
 
+/// Refuses a machine whose clock was never set.
+///
+/// # Errors
+/// The time that the clock shows.
+pub fn check_clock() -> Result<(), Failure> {
+    let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+    if duet_proto::Present::is_set(now_ms) {
+        return Ok(());
+    }
+    let shown = duet_proto::readable::moment(now_ms);
+    Err(Failure::failed(format!("the clock of this machine shows {shown}; set it, and repeat this command")))
+}
+
 /// Creates an authority: `dir/ca.pem` and `dir/ca.key`.
 ///
 /// # Errors
 /// If the files exist or cannot be written.
 pub fn init(dir: &Path, cluster: &ClusterName, days: u32) -> Result<Written, Failure> {
+    check_clock()?;
     let validity = Validity::days(days);
     let authority = CertificateAuthority::generate(cluster, validity).map_err(failed)?;
     fs::create_dir_all(dir).map_err(about(dir))?;
@@ -82,6 +96,7 @@ pub fn issue(dir: &Path, whom: &Whom, days: u32, out: &Path, replace: bool) -> R
             (identity, &[][..])
         }
     };
+    check_clock()?;
     let validity = Validity::days(days);
     let issued = authority.issue(&identity, validity, names).map_err(failed)?;
     // A certificate is useless after its authority has expired. An expired authority makes this

@@ -11,6 +11,9 @@ use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 
 use crate::{args::Escapes, failure::Failure, output::say};
 
+/// The bytes that the largest value or transaction can need as text.
+pub const INPUT_BYTES: usize = 4 * limits::VALUE_MAX;
+
 /// The value that an argument stands for.
 pub async fn value(argument: &OsString, escapes: Escapes) -> Result<Bytes, Failure> {
     if argument == "-" && !escapes.literal {
@@ -22,7 +25,7 @@ pub async fn value(argument: &OsString, escapes: Escapes) -> Result<Bytes, Failu
 
 /// All of standard input, up to what the largest value or transaction can need.
 pub async fn standard_input() -> Result<Vec<u8>, Failure> {
-    let most = (4 * limits::VALUE_MAX) as u64;
+    let most = INPUT_BYTES as u64;
     let read = move || {
         let input = std::io::stdin();
         if input.is_terminal() {

@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{Read, Seek, Write},
+    io::{Seek, Write},
     path::{Path, PathBuf},
 };
 
@@ -16,6 +16,9 @@ use duet_proto::{ClusterName, NamespaceId, NamespaceName, Token};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::{Failure, about};
+
+/// The largest session file.
+const FILE_BYTES: usize = 16 << 20;
 
 /// The session of one command.
 pub struct Session {
@@ -88,9 +91,8 @@ impl Session {
 
     /// Adds the tokens in the file to the client's session. Returns the contents of the file for
     /// this cluster.
-    fn join(&self, mut file: &File, client: &Client) -> Result<Document, Failure> {
-        let mut text = Vec::new();
-        file.read_to_end(&mut text).map_err(about(&self.path))?;
+    fn join(&self, file: &File, client: &Client) -> Result<Document, Failure> {
+        let text = crate::files::read_at_most(file, FILE_BYTES).map_err(about(&self.path))?;
         let document = if text.is_empty() { Ok(Document::default()) } else { serde_json::from_slice(&text) };
         let document: Document = document.map_err(|e| {
             Failure::failed(format!(

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use duet_proto::{Certificate, CertificateEnd, CertificateStatus, readable};
-use duet_store::{NodeClock, SystemClock, WallClock};
+use duet_store::NodeClock;
 use duet_transport::{CertificateAuthority, Tls};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::{
@@ -105,9 +105,9 @@ impl Certificates {
         self.lock().ends.iter().filter(|end| end.is_near(now)).map(|end| ending(end, end.until - now)).collect()
     }
 
-    /// Returns the wall clock in seconds since 1970.
+    /// Returns the date in seconds since 1970. Only a certificate that has ended before it has expired for certain.
     fn now(&self) -> i64 {
-        i64::try_from(self.clock.wall_ms() / 1000).unwrap_or(i64::MAX)
+        self.clock.present().earliest
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -127,7 +127,7 @@ fn status(tls: &Tls) -> CertificateStatus {
 /// Returns the lines that `--check-config` prints about valid certificates: warnings, the number of
 /// revoked certificates, and remarks about their list.
 pub(crate) fn summary(tls: &Tls, has_list: bool) -> Vec<String> {
-    let now = i64::try_from(SystemClock.now_ms() / 1000).unwrap_or(i64::MAX);
+    let now = tls.calendar().now().likely;
     let near = tls.ends().iter().filter(|end| end.is_near(now));
     let mut lines: Vec<_> = near.map(|end| format!("warning: {}", ending(end, end.until - now))).collect();
     if has_list {

@@ -12,9 +12,9 @@
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
-use duet_proto::{Boot, NodeId, frame};
+use duet_proto::{Boot, NodeId, Problem, ProblemKind, frame, readable::span};
 use duet_router::View;
-use duet_store::{NodeClock, Standing};
+use duet_store::{NodeClock, Reading, Standing};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -31,6 +31,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const SHORT_PAUSE: Duration = Duration::from_millis(50);
 /// A greater change of the time is a jump. Corrections move it by a twentieth of a pause at most.
 const JUMP_MS: u64 = 250;
+/// A clock that differs by more from the time of the cluster is wrong. The time makes up for this much in 100 s.
+pub(crate) const WRONG_MS: u64 = 5000;
 
 /// Asks the peers for their clocks, and answers them. Never ends.
 pub(crate) async fn compare(node: Node) -> String {
@@ -51,16 +53,15 @@ pub(crate) async fn compare(node: Node) -> String {
             biased;
             Some((from, signal)) = signals.recv() => match frame::decode(&signal) {
                 Ok(Signal::Ask { sent_ms }) => {
-                    let answer = Signal::Tell { sent_ms, reading: clock.reading() };
+                    let answer = match clock.reading() {
+                        reading @ Reading { lag_ms: 0, .. } => Signal::Tell { sent_ms, reading },
+                        reading => Signal::TellLag { sent_ms, reading, lag_ms: reading.lag_ms },
+                    };
                     // If the answer is lost, the peer asks again.
                     let _ = peers.signal(from, frame::encode(&answer));
                 }
-                Ok(Signal::Tell { sent_ms, reading }) => {
-                    clock.note(from, sent_ms, reading);
-                    if clock.standing() != Standing::Confirmed {
-                        clock.compare();
-                    }
-                }
+                Ok(Signal::Tell { sent_ms, reading }) => note(&clock, from, sent_ms, reading),
+                Ok(Signal::TellLag { sent_ms, reading, lag_ms }) => note(&clock, from, sent_ms, Reading { lag_ms, ..reading }),
                 Ok(Signal::SlowDisk { latency_ms }) => node.disks().note(from, Duration::from_millis(latency_ms)),
                 // A later build may know other signals.
                 Err(_) => {}
@@ -79,6 +80,31 @@ pub(crate) async fn compare(node: Node) -> String {
             }
         }
     }
+}
+
+/// Notes the answer of a peer. A node that does not know the time decides at once, because its clients wait.
+fn note(clock: &NodeClock, peer: NodeId, sent_ms: u64, reading: Reading) {
+    clock.note(peer, sent_ms, reading);
+    if clock.standing() != Standing::Confirmed {
+        clock.compare();
+    }
+}
+
+/// Returns the problem of a node whose wall clock differs from the time of the cluster.
+pub(crate) fn problem(clock: &NodeClock) -> Option<Problem> {
+    let offset_ms = offset_ms(clock);
+    if clock.standing() != Standing::Confirmed || offset_ms.unsigned_abs() <= WRONG_MS {
+        return None;
+    }
+
+    let side = if offset_ms > 0 { "ahead of" } else { "behind" };
+    let is_with_most = clock.behind_ms().is_some_and(|behind_ms| behind_ms.abs_diff(offset_ms) <= WRONG_MS);
+    let advice = match is_with_most {
+        true => ", like most clocks. If they are wrong, set them right; the time follows them by 3 s a minute",
+        false => "; check chrony or systemd-timesyncd there",
+    };
+    let message = format!("its clock is {} {side} the time of the cluster{advice}", span(offset_ms.unsigned_abs()));
+    Some(Problem::new(ProblemKind::Clock, message))
 }
 
 /// Logs when the wall clock becomes wrong or right, and when the time of the cluster is lost or found.

@@ -13,27 +13,27 @@ use std::{
 };
 
 use duet_engine_strong::Offload;
-use duet_proto::{Build, CertificateEnd};
+use duet_proto::{Build, CertificateEnd, Present};
 use duet_store::{
-    Committer, Store, StoreError, SystemClock, check_refusal,
+    Committer, Store, StoreError, SystemClock, WallClock, check_refusal,
     rocks::{RocksOptions, RocksStore},
 };
-use duet_transport::{CertificateAuthority, Part, PkiError, Revoked, Tls, TlsError, Udp, enrolment::Presented};
+use duet_transport::{Calendar, CertificateAuthority, Part, PkiError, Revoked, Tls, TlsError, Udp};
 use tokio::{
     net::TcpListener,
     signal::unix::{Signal, SignalKind, signal},
     sync::{Notify, oneshot, watch},
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 
 use crate::{
     Node, Parts, StartError,
     api::{Api, ApiUsers, Http},
     config::{ConfigError, Resolved, TlsFiles},
-    files, http,
+    data_dir, files, http,
     log::Level,
     memory::{self, Budget},
-    renewal,
+    outage, renewal,
     rotate::{self, Rotation},
     systemd,
 };
@@ -56,6 +56,9 @@ pub enum Failure {
     /// The store cannot be opened or has failed.
     #[error("{0}")]
     Store(#[from] StoreError),
+    /// The cluster has refused the store. The text has the reason and the advice.
+    #[error("{0}")]
+    Refused(String),
     /// An address cannot be bound.
     #[error("cannot listen on the `{what}` address {address}: {source}")]
     Bind {
@@ -95,18 +98,12 @@ impl Failure {
     pub fn exit_code(&self) -> u8 {
         let permanent = match self {
             Failure::Check(CheckError::Certificate(error)) => !error.may_pass(),
-            Failure::Check(_) => true,
+            Failure::Check(_) | Failure::Refused(_) => true,
             Failure::Etcd(error) | Failure::Api(error) | Failure::Web(error) => {
                 !matches!(error, duet_front::FrontError::Bind { .. })
             }
             Failure::Store(error) | Failure::Start(StartError::Store(error)) => {
-                matches!(
-                    error,
-                    StoreError::Refused { .. }
-                        | StoreError::Foreign { .. }
-                        | StoreError::Layout { .. }
-                        | StoreError::Outdated { .. }
-                )
+                matches!(error, StoreError::Foreign { .. } | StoreError::Layout { .. } | StoreError::Outdated { .. })
             }
             _ => false,
         };
@@ -154,13 +151,16 @@ fn files(error: &TlsError, ca: &Path, cert: &Path, key: &Path) -> String {
 }
 
 impl CertificateError {
-    /// Returns whether a later attempt may succeed. The files are replaced one after the other, and
-    /// the clock of a machine may be set after the start.
+    /// Returns whether a later attempt may succeed, because the files are replaced one after the other.
     fn may_pass(&self) -> bool {
+        matches!(self, CertificateError::Tls { source: TlsError::KeyMismatch | TlsError::OtherAuthority { .. }, .. })
+    }
+
+    /// Returns whether a certificate is not valid yet.
+    fn is_early(&self) -> bool {
         use TlsError as E;
         let CertificateError::Tls { source, .. } = self else { return false };
-        matches!(source, E::KeyMismatch | E::OtherAuthority { .. })
-            || matches!(source, E::NotNow { from, now, .. } | E::IntermediateNotNow { from, now, .. } if now < from)
+        matches!(source, E::NotNow { from, now, .. } | E::IntermediateNotNow { from, now, .. } if now < from)
     }
 }
 
@@ -190,16 +190,15 @@ pub enum CheckError {
         /// The output of the check.
         why: String,
     },
-    /// The store of a node that was set up is missing.
-    #[error(
-        "`data_dir` = {path:?} has no store, although this machine is node {node}. Mount its disk. If the disk is lost, \
-         run `duet node invite --replace {node} --lost`, and here `duetd join`; a cluster of one node needs a snapshot"
-    )]
+    /// The store of a node that was set up, or has run before, is missing.
+    #[error("`data_dir` = {path:?} has no store, although this machine is node {node}. Mount its disk. {advice}")]
     NoStore {
         /// The path.
         path: std::path::PathBuf,
         /// The node.
         node: duet_proto::NodeId,
+        /// The steps if the disk is lost.
+        advice: String,
     },
     /// `data_dir` is not a directory.
     #[error("`data_dir` = {path:?} exists but is not a directory")]
@@ -213,14 +212,14 @@ pub enum CheckError {
 ///
 /// # Errors
 /// If they cannot be used.
-pub fn certificates(config: &Resolved) -> Result<Tls, CertificateError> {
+pub fn certificates(config: &Resolved, calendar: Calendar) -> Result<Tls, CertificateError> {
     let TlsFiles { ca, cert, key, revoked, origin } = &config.tls;
-    let tls = Tls::load(ca, cert, key)
+    let now = calendar.now().earliest;
+    let tls = Tls::load_by(calendar, ca, cert, key)
         .and_then(|tls| tls.expect_cluster(&config.cluster).map(|()| tls))
-        .and_then(|tls| match Presented::of(&tls).left_s() {
-            left @ ..0 if !config.renewal.is_on => {
-                let CertificateEnd { from, until, .. } = tls.ends()[0];
-                Err(TlsError::NotNow { part: Part::Certificate, from, until, now: until - left })
+        .and_then(|tls| match tls.ends()[0] {
+            CertificateEnd { from, until, .. } if until < now && !config.renewal.is_on => {
+                Err(TlsError::NotNow { part: Part::Certificate, from, until, now })
             }
             _ => Ok(tls),
         })
@@ -248,8 +247,8 @@ pub fn certificates(config: &Resolved) -> Result<Tls, CertificateError> {
 /// # Errors
 /// If the certificates or `data_dir` cannot be used.
 pub fn check(config: &Resolved) -> Result<String, CheckError> {
-    let tls = certificates(config)?;
-    directory(config)?;
+    let tls = certificates(config, Calendar::default())?;
+    data_dir::check(config)?;
     if let Some(path) = &config.renewal.authority_key {
         CertificateAuthority::of_signer(&tls, path)?;
     }
@@ -306,21 +305,6 @@ pub(crate) fn package_user() -> Option<(u32, u32)> {
     Some((ids.next()?.parse().ok()?, ids.next()?.parse().ok()?))
 }
 
-/// Returns whether a data directory has a store, or may have one that this user cannot see.
-pub(crate) fn has_store(data_dir: &Path) -> bool {
-    data_dir.join("db/CURRENT").try_exists().unwrap_or(true)
-}
-
-pub(crate) fn directory(config: &Resolved) -> Result<(), CheckError> {
-    if config.data_dir.exists() && !config.data_dir.is_dir() {
-        return Err(CheckError::NoDirectory { path: config.data_dir.clone() });
-    }
-    if config.needs_store && !has_store(&config.data_dir) {
-        return Err(CheckError::NoStore { path: config.data_dir.clone(), node: config.node });
-    }
-    Ok(())
-}
-
 /// Runs `--dump`. It also reads a data directory that the cluster has refused, and does not count as a start.
 ///
 /// # Errors
@@ -360,7 +344,15 @@ pub fn run(mut config: Resolved, reload: &Reload) -> Result<(), Failure> {
         .thread_name("duetd")
         .build()?;
     let mut opened = None;
-    let result = runtime.block_on(serve(config, &options, reload, &mut opened));
+    let result = runtime.block_on(serve(config.clone(), &options, reload, &mut opened));
+    let result = result.map_err(|failure| match failure {
+        Failure::Store(error) | Failure::Start(StartError::Store(error))
+            if matches!(error, StoreError::Refused { .. }) =>
+        {
+            Failure::Refused(data_dir::note_refusal(&config, &error))
+        }
+        other => other,
+    });
     // Tasks that still run, such as a name lookup, do not delay the exit.
     runtime.shutdown_timeout(Duration::from_millis(200));
     if let Some(store) = opened {
@@ -400,8 +392,11 @@ async fn serve(
     // for the end of the start.
     let reload = signal(SignalKind::hangup())?;
     let early = if std::process::id() == 1 { Some(stops()?) } else { None };
-    directory(&config)?;
-    let (mut rotation, tls) = Rotation::begin(config.clone()).map_err(CheckError::from)?;
+    data_dir::check(&config)?;
+    let starting = systemd::Starting::begin();
+    // The store knows a date. A new one is created only after all checks.
+    *opened = data_dir::has_store(&config.data_dir).then(|| open_store(&config, options)).transpose()?;
+    let (mut rotation, tls) = first_certificates(&config, opened.as_deref()).await?;
     let http = match config.http {
         Some(address) => {
             let bound = TcpListener::bind(address).await;
@@ -421,8 +416,7 @@ async fn serve(
         Some(settings) => Some(duet_front::Front::bind(settings).await.map_err(Failure::Web)?),
         None => None,
     };
-    let starting = systemd::Starting::begin();
-    let store = open_store(&config, options)?;
+    let store = opened.clone().map_or_else(|| open_store(&config, options), Ok)?;
     *opened = Some(store.clone());
     let parallel = config.threads.unwrap_or_else(threads) > 1;
     let committer = Committer::start_thread(store.clone())?.submitters_write(parallel);
@@ -442,6 +436,10 @@ async fn serve(
     };
     let stop = config.timing.stop;
     let node = Node::start(config, parts).await?;
+    if let Some(why) = node.failure() {
+        return Err(abort(&node, opened.as_deref(), why));
+    }
+    data_dir::note_start(node.config());
     let stops = early.map_or_else(stops, Ok)?;
     let mut signals = Signals { stops, reload };
     let (stop_http, http_stopped) = oneshot::channel::<()>();
@@ -479,10 +477,7 @@ async fn serve(
     drop(stop_http);
     again.level.report_left_out();
     if let Err(why) = ended {
-        node.kill();
-        // If the cluster has refused the disk, another start would end in the same way.
-        let refused = opened.as_ref().map_or(Ok(()), |store| check_refusal(&**store));
-        return Err(refused.err().map_or(Failure::Failed(why), Failure::Store));
+        return Err(abort(&node, opened.as_deref(), why));
     }
     node.dismiss_watchers();
     // The requests of etcd clients and browsers need the engines, so their services stop first.
@@ -494,6 +489,33 @@ async fn serve(
             Ok(())
         }
         () = signals.stop() => Err(Failure::SecondSignal),
+    }
+}
+
+/// Ends a node that has failed. If the cluster has refused the disk, another start would end in the same way.
+fn abort(node: &Node, store: Option<&dyn Store>, why: String) -> Failure {
+    node.kill();
+    store.and_then(|store| check_refusal(store).err()).map_or(Failure::Failed(why), Failure::Store)
+}
+
+/// Reads the certificates for a start. The clock of a machine that has just booted may be wrong, so the last time on the disk
+/// counts, too. If a certificate is too new by both, this waits until the clock is set.
+async fn first_certificates(config: &Resolved, store: Option<&dyn Store>) -> Result<(Rotation, Tls), Failure> {
+    let saved = store.map(|store| outage::saved_times(store)).transpose()?.flatten();
+    let passed_ms = saved.map_or(0, |(passed_ms, _)| passed_ms);
+    let calendar = Calendar::new(move || Present::between(SystemClock.now_ms(), passed_ms));
+
+    let mut has_warned = false;
+    loop {
+        match Rotation::begin(config.clone(), calendar.clone()) {
+            Err(error) if error.is_early() => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!("{error}; the node waits until the certificate is valid");
+                }
+                sleep(Duration::from_secs(1)).await;
+            }
+            begun => return Ok(begun.map_err(CheckError::from)?),
+        }
     }
 }
 

@@ -27,15 +27,18 @@
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
+mod anchor;
 mod api;
 mod certificates;
 mod clocks;
 pub mod config;
 pub mod daemon;
+mod data_dir;
 #[cfg(test)]
 mod documented;
 mod files;
 mod http;
+mod identity;
 pub mod log;
 mod memory;
 mod metrics;

@@ -26,7 +26,7 @@ use duet_store::{
     Committer, Copies, DiskGuard, DiskLatencies, Feeds, NodeClock, NodeIdentity, Store, StoreError, WallClock,
     open_node, pausable, stored_size,
 };
-use duet_transport::{CertificateAuthority, Endpoint, Network, Peers, TimeSource, Tls};
+use duet_transport::{Calendar, CertificateAuthority, Endpoint, Network, Peers, TimeSource, Tls};
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared, join},
@@ -39,10 +39,12 @@ use tokio::{
 };
 
 use crate::{
+    anchor::{self, Anchor},
     certificates::Certificates,
     clocks,
     config::Resolved,
     daemon::{COMMIT, VERSION},
+    identity,
     metrics::{Backlog, Busy, CountedRequest, Deferred, Drivers, Durable, Metrics, Placement, Pressure, Seen, Teams},
     outage::{self, LastContact},
     quic, scrub,
@@ -63,6 +65,8 @@ const MAX_LATE_COUNTED: usize = 10_000;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of tasks among which an engine divides its namespaces. With more, idle ones would cost more.
 const DRIVERS: usize = 8;
+const DISOWNED: &str =
+    "another node disputes that this machine has the present data of its node; see the logs of both";
 
 /// The surroundings of a node, from a machine or from a simulation.
 pub struct Parts {
@@ -229,15 +233,15 @@ impl fmt::Debug for Node {
 
 impl Node {
     /// Starts a node. It binds the store to this node and counts the start, both durably. Then it
-    /// opens its port and its replicas, and follows the catalog. It accepts clients at once;
+    /// opens its port and its replicas, and follows the catalog. It accepts clients when this returns;
     /// [`Node::ready`] says when it can serve them.
     ///
     /// # Errors
     /// [`StartError`]. Nothing is left running then.
     pub async fn start(config: Resolved, parts: Parts) -> Result<Node, StartError> {
         let Parts { store, committer, network, wall, tls, seed, log_piece_bytes, drivers, build, .. } = parts;
-        let identity = NodeIdentity { cluster: config.cluster.clone(), node: config.node };
-        let start = open_node(&*store, &identity, DiskId(seed.unwrap_or_else(rand::random)), &build)?;
+        let owner = NodeIdentity { cluster: config.cluster.clone(), node: config.node };
+        let start = open_node(&*store, &owner, DiskId(seed.unwrap_or_else(rand::random)), &build)?;
         let boot = start.boot;
         let mut known_disk = settings::disk(start.disk, &store);
         known_disk.generation.clone_from(&start.generation);
@@ -258,6 +262,8 @@ impl Node {
         let last_contact = LastContact::load(&*store, &clock)?;
         settings::plant_clock(&clock, parts.planted);
         let disk = DiskGuard::new(store.clone(), config.disk.reserve_bytes);
+        let dates = clock.clone();
+        let tls = tls.with_calendar(Calendar::new(move || dates.present()));
         let certificates = Certificates::new(&tls, clock.clone());
         let time = clock.clone();
         let time = TimeSource::new(move || time.now_ms());
@@ -299,7 +305,15 @@ impl Node {
             follow_peers(endpoint.peers().clone()),
         );
         // A node that has founded its cluster alone may have got peers since.
-        clock.start_comparing(&clocks::others(&config, &router.view()));
+        let others = clocks::others(&config, &router.view());
+        let registered_at = router.view().nodes.get(&config.node).map(|entry| entry.record.address.clone());
+        clock.start_comparing(&others);
+        if !router.has_planted(duet_router::Planted::LagForgotten) {
+            Anchor::restore(&*store, &clock, anchor::may_have_ttls(&*store, &router.view(), config.node)?)?;
+        }
+        if others.is_empty() {
+            clock.begin_alone();
+        }
         endpoint.peers().refuse_superseded(router.superseded_starts());
         let mut metrics = Metrics::new(VERSION, COMMIT, config.node.0, config.cluster.as_str());
         metrics.collect(Durable { store: store.clone(), committer: committer.clone() });
@@ -373,14 +387,19 @@ impl Node {
         node.run("the comparison of clocks", clocks::compare(node.clone()));
         node.run("the record of the time", outage::keep_times(node.clone()));
         node.run("the report of a slow disk", signals::report_slow_disk(node.clone()));
-        node.run("the node's identity", stop_if_copied(node.clone()));
-        node.run("the node's disk", refuse_old_disk(node.clone()));
+        node.run("the node's identity", identity::stop_if_copied(node.clone()));
+        node.run("the node's disk", identity::refuse_old_disk(node.clone()));
         node.run("the store", {
             let committer = node.inner.committer.clone();
             async move { committer.failed().await.to_string() }
         });
         node.run("the scrubber", scrub::run(node.inner.eventual.clone(), node.inner.config.timing.scrub));
         node.run("the revoked keys", refuse_revoked_keys(node.clone()));
+
+        if let Some(why) = identity::check_at_start(&node, registered_at).await {
+            node.fail(format!("the node's identity: {why}"));
+            return Ok(node);
+        }
         node.run("the signer", signer::run(node.clone()).map(|()| "it ended unexpectedly".into()));
         node.run("the client service", quic::accept(node.clone()).map(|()| "it ended unexpectedly".into()));
         let address = node.inner.config.advertise.as_str();
@@ -486,6 +505,7 @@ impl Node {
         let found = [
             self.disk_problem(None),
             inner.stopping.load(Ordering::Relaxed).then(|| Problem::new(Stopping, "stopping")),
+            self.is_disowned().then(|| Problem::new(ProblemKind::Other, DISOWNED)),
             inner.certificates.usable().err().map(|why| Problem::new(Certificate, why)),
             self.catalog_problem(),
             inner.disk.check().err().map(|_| Problem::new(DiskFull, "the disk is full")),
@@ -495,6 +515,7 @@ impl Node {
                 .gate()
                 .answer_shortage()
                 .map(|why| Problem { stops_writes: false, ..Problem::new(Memory, why) }),
+            clocks::problem(&inner.clock),
         ];
         found.into_iter().flatten().collect()
     }
@@ -569,6 +590,11 @@ impl Node {
         &self.inner.committer
     }
 
+    /// Returns the reason if the node has failed.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.inner.failure.get().cloned()
+    }
+
     /// Waits for a failure that the node cannot recover from, and returns the reason. The node
     /// answers requests until it is killed.
     pub async fn failed(&self) -> String {
@@ -625,12 +651,18 @@ impl Node {
     /// # Errors
     /// If the certificates belong to another node. The node then keeps the previous ones.
     pub fn renew(&self, tls: &Tls) -> Result<(), duet_transport::StartError> {
+        let tls = &tls.clone().with_calendar(self.calendar());
         self.inner.endpoint.renew(tls)?;
         self.inner.certificates.renewed(tls);
         if let Err(error) = self.forwarder().and_then(|forwarder| forwarder.renew(tls.clone())) {
             tracing::error!(%error, "the services for etcd clients and browsers keep the old certificate for other members");
         }
         Ok(())
+    }
+
+    /// Returns the source of the date by which this node checks certificates.
+    pub(crate) fn calendar(&self) -> Calendar {
+        self.inner.endpoint.tls().calendar().clone()
     }
 
     /// Lets the node issue certificates with an authority, or no longer.
@@ -776,15 +808,20 @@ impl Node {
         self.inner.tasks.lock().abort_all();
     }
 
-    /// Refuses a request if the node is stopping, and a write if the node is sick.
+    /// Refuses a request if the node is stopping or refused by a peer, and a write if the node is sick.
     pub(crate) fn admit(&self, request: &Request) -> Result<(), Error> {
         let why = match self.inner.stopping.load(Ordering::Relaxed) {
             true => Some("it is stopping".into()),
+            false if self.is_disowned() && (request.is_write() || request.data().is_some()) => Some(DISOWNED.into()),
             false => request.is_write().then(|| self.sickness(request.data().map(|data| &data.namespace))).flatten(),
         };
         why.map_or(Ok(()), |why| {
             Err(Error::Unavailable { node: self.inner.config.node, why: format!("{why}; use another node") })
         })
+    }
+
+    fn is_disowned(&self) -> bool {
+        self.inner.endpoint.peers().is_doubted()
     }
 
     pub(crate) fn endpoint(&self) -> &Endpoint {
@@ -841,35 +878,6 @@ async fn keep_out_old_builds(node: Node) -> String {
 
 async fn refuse_revoked_keys(node: Node) -> String {
     match node.router().keys().follow_refused(|keys| node.endpoint().refuse_keys(keys)).await {}
-}
-
-/// Ends the process if another process with the identity of this node is running and the catalog
-/// knows that one. A peer that has just started may refuse the registered process by mistake, so
-/// the catalog decides.
-async fn stop_if_copied(node: Node) -> String {
-    node.endpoint().peers().copied().await;
-    if !node.router().must_yield() {
-        return std::future::pending().await;
-    }
-    "another process with the identity of this node is running; was it started from a copy of its disk? A new node takes a \
-     new id (duet node add)"
-        .into()
-}
-
-/// Tells the peers when the catalog contains this start. Ends if the node's disk has gone back in time, or was declared lost.
-async fn refuse_old_disk(node: Node) -> String {
-    let peers = node.endpoint().peers().clone();
-    let registered = async {
-        node.router().registered().await;
-        peers.set_registered();
-        std::future::pending().await
-    };
-    tokio::select! {
-        biased;
-        () = peers.behind() => node.router().refuse_disk().await.to_string(),
-        () = peers.lost() => node.router().refuse_lost().await.to_string(),
-        never = registered => never,
-    }
 }
 
 /// Returns a function that gives the nodes and addresses of the catalog to the transport.

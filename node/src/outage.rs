@@ -9,7 +9,7 @@ use duet_proto::frame;
 use duet_store::{Batch, Family, NodeClock, StoreError, View, layout};
 use tokio::time::{Instant, sleep};
 
-use crate::Node;
+use crate::{Node, anchor::Anchor};
 
 const PAUSE: Duration = Duration::from_secs(1);
 /// After a power failure, the node is behind by its downtime and by this at most.
@@ -22,10 +22,7 @@ pub(crate) struct LastContact(AtomicU64);
 impl LastContact {
     /// Reads both times from the disk, and tells the clock the first one.
     pub(crate) fn load(store: &dyn View, clock: &NodeClock) -> Result<LastContact, StoreError> {
-        let row = store.get(Family::Node, layout::TIME)?;
-        // The stamps on the disk can stand in for a damaged row.
-        let saved = row.and_then(|row| frame::decode::<(u64, u64)>(&layout::unguard(layout::TIME, &row).ok()?).ok());
-        let (passed_ms, contact_ms) = saved.unwrap_or((0, clock.wall_ms()));
+        let (passed_ms, contact_ms) = saved_times(store)?.unwrap_or((0, clock.wall_ms()));
         clock.note_passed(passed_ms);
         Ok(LastContact(contact_ms.into()))
     }
@@ -35,10 +32,18 @@ impl LastContact {
     }
 }
 
-/// Follows both times, and saves them. Never ends.
+/// Returns the last time that had passed, and that of the last contact with a majority.
+pub(crate) fn saved_times(store: &dyn View) -> Result<Option<(u64, u64)>, StoreError> {
+    let row = store.get(Family::Node, layout::TIME)?;
+    // The stamps on the disk can stand in for a damaged row.
+    Ok(row.and_then(|row| frame::decode(&layout::unguard(layout::TIME, &row).ok()?).ok()))
+}
+
+/// Follows both times, and saves them with the [`Anchor`]. Never ends.
 pub(crate) async fn keep_times(node: Node) -> String {
     let mut saved = Instant::now();
     let mut had_majority = false;
+    let mut saved_anchor = None;
     loop {
         sleep(PAUSE).await;
         let Some(passed_ms) = node.clock().passed_ms() else { continue };
@@ -47,10 +52,19 @@ pub(crate) async fn keep_times(node: Node) -> String {
             node.last_contact().0.store(passed_ms, Relaxed);
         }
 
-        if std::mem::replace(&mut had_majority, has_majority) != has_majority || saved.elapsed() >= SAVE_EVERY {
+        let anchor = Anchor::of(node.clock());
+        let is_news =
+            anchor.as_ref().is_some_and(|new| saved_anchor.as_ref().is_none_or(|old| new.differs_from(old)));
+        if std::mem::replace(&mut had_majority, has_majority) != has_majority
+            || is_news
+            || saved.elapsed() >= SAVE_EVERY
+        {
             let times = frame::encode(&(passed_ms, node.last_contact().time_ms()));
             let mut batch = Batch::new();
             batch.put(Family::Node, layout::TIME, layout::guard(layout::TIME, &times));
+            if let Some(anchor) = anchor {
+                saved_anchor.insert(anchor).save(&mut batch);
+            }
             // A failure of the store stops the node.
             let _ = node.committer().submit(batch).await;
             saved = Instant::now();

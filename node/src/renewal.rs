@@ -10,12 +10,15 @@ use std::{
 
 use duet_proto::{Error, enrolment::KeyOwner};
 use duet_transport::{
-    CertificateAuthority, Principal,
+    CertificateAuthority, Principal, Tls,
     enrolment::{self, Dialer, Presented},
 };
 use tokio::{sync::Notify, task::spawn_blocking, time::sleep};
 
-use crate::{Node, signer::Signer};
+use crate::{
+    Node,
+    signer::{Signer, host_of},
+};
 
 /// The pause between two looks at the files and the time.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -98,36 +101,55 @@ async fn load_authority(node: &Node) -> Result<(), String> {
 }
 
 async fn renew(node: &Node, stored: &Notify) -> Result<(), String> {
-    let tls = node.endpoint().tls();
-    let own = Presented::of(&tls);
-    let authority = node.certificates().authority();
-    let signers = Vec::from_iter(node.router().keys().signers().into_iter().map(|signer| signer.address));
-    if authority.is_none() && signers.is_empty() && node.router().ready() {
-        return Err("the cluster has no signer; set `tls.ca_key` on three nodes".into());
+    if let Some(new) = node.next_certificate(&Dialer::udp()).await? {
+        on_disk(move || enrolment::store(&new)).await?;
+        stored.notify_one();
     }
-    // A certificate that an operator has issued gets a successor at once, so a fault shows while the operator is there.
-    if own.is_renewable() && !own.is_due() {
-        return Ok(());
-    }
-
-    let new = match &authority {
-        Some(authority) => {
-            let certificate = Signer { node, authority }.successor(&own, tls.identity()).map_err(text)?;
-            enrolment::with_certificate(&tls, &certificate).map_err(text)?
-        }
-        None => {
-            // The signers may have changed while this node was off.
-            let mut nodes = Vec::from_iter(node.router().topology().nodes.into_iter().map(|node| node.address));
-            nodes.extend(node.config().founders.values().cloned());
-            nodes.retain(|address| *address != node.config().advertise);
-            nodes.sort_by_key(|address| (!signers.contains(address), address.clone()));
-            nodes.dedup();
-            Dialer::udp().renew(&tls, &nodes).await.map_err(text)?
-        }
-    };
-    on_disk(move || enrolment::store(&new)).await?;
-    stored.notify_one();
     Ok(())
+}
+
+impl Node {
+    /// Returns the successor of this node's certificate, if one is due.
+    ///
+    /// # Errors
+    /// The reason why no signer has issued it.
+    pub async fn next_certificate(&self, dialer: &Dialer) -> Result<Option<Tls>, String> {
+        let tls = self.endpoint().tls();
+        let own = Presented::of(&tls);
+        let config = self.config();
+        let authority = self.certificates().authority();
+        let signers = Vec::from_iter(self.router().keys().signers().into_iter().map(|signer| signer.address));
+        if authority.is_none() && signers.is_empty() && self.router().ready() {
+            return Err("the cluster has no signer; set `tls.ca_key` on three nodes".into());
+        }
+
+        let now = tls.calendar().now();
+        let is_kept = self.router().has_planted(duet_router::Planted::FutureCertificatesStay)
+            && own.left_s(now) > config.renewal.lifetime_s.into();
+        // A certificate that an operator has issued gets a successor at once, so a fault shows while the operator is there.
+        let is_due = !own.is_renewable() || own.is_due(now) && !is_kept;
+        // Another signer takes the address from the catalog.
+        let host = host_of(&config.advertise);
+        let has_moved = !own.is_for(host) && (authority.is_some() || self.router().ready());
+        if !is_due && !has_moved {
+            return Ok(None);
+        }
+
+        if let Some(authority) = &authority {
+            let certificate = Signer { node: self, authority }.successor(&own, tls.identity()).map_err(text)?;
+            return enrolment::with_certificate(&tls, &certificate).map(Some).map_err(text);
+        }
+
+        // The signers may have changed while this node was off.
+        let mut nodes = Vec::from_iter(self.router().topology().nodes.into_iter().map(|node| node.address));
+        nodes.extend(config.founders.values().cloned());
+        nodes.retain(|address| *address != config.advertise);
+        nodes.sort_by_key(|address| (!signers.contains(address), address.clone()));
+        nodes.dedup();
+        let new = dialer.renew(&tls, &nodes).await.map_err(text)?;
+        // A signer that lacks the new address is asked again later.
+        Ok((is_due || Presented::of(&new).is_for(host)).then_some(new))
+    }
 }
 
 /// Tells the catalog the key of this node, and that of a new administrator on this machine.

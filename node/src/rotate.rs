@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use duet_transport::Tls;
+use duet_transport::{Calendar, Tls};
 use tokio::time::Instant;
 
 use crate::{
@@ -46,9 +46,9 @@ pub(crate) struct Rotation {
 impl Rotation {
     /// Reads the certificates for the start of a node. The first check notices all later changes of
     /// the files, however long the start takes.
-    pub(crate) fn begin(config: Resolved) -> Result<(Rotation, Tls), CertificateError> {
+    pub(crate) fn begin(config: Resolved, calendar: Calendar) -> Result<(Rotation, Tls), CertificateError> {
         let known = contents(&config.tls);
-        let tls = certificates(&config)?;
+        let tls = certificates(&config, calendar)?;
         log_remarks(&tls);
         Ok((Rotation { config, tls: tls.clone(), known, invalid: None, reported: None, warned: None }, tls))
     }
@@ -101,7 +101,7 @@ impl Rotation {
 }
 
 fn load(config: &Resolved, node: &Node) -> Result<Tls, String> {
-    let tls = certificates(config).map_err(|error: CertificateError| error.to_string())?;
+    let tls = certificates(config, node.calendar()).map_err(|error: CertificateError| error.to_string())?;
     node.renew(&tls).map_err(|error| error.to_string())?;
     let revoked = tls.revoked().len();
     let expires_unix_s = tls.expires();
@@ -233,7 +233,7 @@ mod tests {
     #[tokio::test]
     async fn changes_during_the_start_are_noticed() {
         let files = Files::new();
-        let (mut rotation, tls) = Rotation::begin(files.config.clone()).unwrap();
+        let (mut rotation, tls) = Rotation::begin(files.config.clone(), Calendar::default()).unwrap();
         files.write("revoked", "4f1a");
         let node = files.start(tls).await;
         rotation.check(&node);
@@ -244,7 +244,7 @@ mod tests {
     #[tokio::test]
     async fn a_certificate_is_used_once_it_is_valid() {
         let mut files = Files::new();
-        let (mut rotation, tls) = Rotation::begin(files.config.clone()).unwrap();
+        let (mut rotation, tls) = Rotation::begin(files.config.clone(), Calendar::default()).unwrap();
         let node = files.start(tls).await;
         files.certify(soon());
         (0..3).for_each(|_| rotation.check(&node));
@@ -260,7 +260,7 @@ mod tests {
         let files = Files::new();
         let next = CertificateAuthority::generate(&files.config.cluster, soon()).unwrap();
         files.write("ca", &format!("{}{}", files.ca.cert(), next.cert()));
-        let (mut rotation, tls) = Rotation::begin(files.config.clone()).unwrap();
+        let (mut rotation, tls) = Rotation::begin(files.config.clone(), Calendar::default()).unwrap();
         let node = files.start(tls).await;
         rotation.check(&node);
         assert_eq!(count(&node, USED).await, 0);

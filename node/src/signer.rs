@@ -67,13 +67,24 @@ pub(crate) struct Signer<'a> {
 }
 
 impl Signer<'_> {
-    /// Returns a new certificate with the key and the names of an old one.
+    /// Returns a new certificate with the key and the names of an old one. That of a node also names its present address.
     pub(crate) fn successor(self, old: &Presented, identity: &Identity) -> Result<String, Error> {
         // After a change of the authority, the keys that a thief has enrolled under the old one must end.
         if !self.authority.has_issued(old) || old.identity().as_ref() != Some(identity) {
             return Err(refused("another authority than that of the signer has issued the certificate"));
         }
-        self.certify(old, identity, old.hosts())
+
+        let mut hosts = old.hosts().to_vec();
+        let address = identity.node_id().and_then(|node| self.address_of(node));
+        hosts.extend(address.as_deref().map(host_of).filter(|host| !old.is_for(host)).map(String::from));
+        self.certify(old, identity, &hosts)
+    }
+
+    /// Returns the advertised address of a node. The catalog learns that of this node only with a quorum.
+    fn address_of(self, node: NodeId) -> Option<String> {
+        let config = self.node.config();
+        let registered = || Some(self.node.router().view().nodes.get(&node)?.record.address.clone());
+        if node == config.node { Some(config.advertise.clone()) } else { registered() }
     }
 
     async fn answer(self, applicant: Applicant) {
@@ -173,7 +184,7 @@ impl Signer<'_> {
     }
 
     fn certify(self, owner: &Presented, identity: &Identity, hosts: &[String]) -> Result<String, Error> {
-        let validity = Validity::seconds(self.node.config().renewal.lifetime_s);
+        let validity = Validity::seconds(self.node.config().renewal.lifetime_s, self.node.clock().present().likely);
         self.authority.certify(owner, identity, validity, hosts).map_err(refused)
     }
 }

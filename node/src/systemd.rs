@@ -48,7 +48,10 @@ impl Starting {
         }
         let (alive, ended) = mpsc::channel::<()>();
         let ask = move || loop {
-            notify(&[extend(REQUEST_INTERVAL + MARGIN), NotifyState::Status("starting: opening the store")]);
+            notify(&[
+                extend(REQUEST_INTERVAL + MARGIN),
+                NotifyState::Status("starting: opening the store and the certificates"),
+            ]);
             if ended.recv_timeout(REQUEST_INTERVAL) != Err(mpsc::RecvTimeoutError::Timeout) {
                 return;
             }

@@ -25,7 +25,7 @@ groups:
           severity: critical
         annotations:
           summary: "No node can reach node {{ $labels.peer }}"
-          description: "The node is down or disconnected. `duet status` shows its address and its replicas. If it is lost, run `duet node replace`, or `duet node drain` and `duet node remove`."
+          description: "The node is down or disconnected. `duet status` shows its address and its replicas. If it is lost, replace it as docs/recovery.md shows, or run `duet node drain` and `duet node remove`."
 
       - alert: DuetNodeNotReady
         expr: duet_ready == 0
@@ -105,7 +105,7 @@ groups:
           severity: warning
         annotations:
           summary: "The clock of {{ $labels.instance }} is wrong"
-          description: "It differs from the time of the cluster by {{ $value | humanizeDuration }}. Duet does not follow it, but certificates are checked by it. If most nodes are affected, the time of the cluster moves towards their clocks by 3 s a minute. Check chrony or systemd-timesyncd."
+          description: "It differs from the time of the cluster by {{ $value | humanizeDuration }}. TTLs do not follow it. If most nodes are affected, the time of the cluster moves towards their clocks by 3 s a minute. Check chrony or systemd-timesyncd."
 
       - alert: DuetClockUnknown
         expr: duet_clock_known == 0
@@ -326,7 +326,7 @@ groups:
           severity: critical
         annotations:
           summary: "Two writes to {{ $labels.namespace }} have the same stamp but different values"
-          description: "{{ $labels.instance }} detected this within the last hour. It happens if two nodes run with the same identity, or if a node was started from an old copy of its data. Look for a node that was cloned or restored. Stop it, remove it with `duet node remove`, and add it again with an empty data directory."
+          description: "{{ $labels.instance }} detected this within the last hour. It happens if two nodes run with the same identity, or if a node was started from an old copy of its data. Look for a node that was cloned or restored. Stop it, and replace it like a node with a lost disk (docs/recovery.md)."
 
       - alert: DuetDamagedRecords
         expr: increase(duet_eventual_damaged_records_total[1h]) > 0 or (duet_eventual_damaged_records_total > 0 unless duet_eventual_damaged_records_total offset 1h)

@@ -3,11 +3,11 @@
 //! Each disk has a random id, so the disks of the founders tell one founding from all others. Every release has stored them,
 //! so an upgraded cluster has its identity without a migration.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{DiskId, NodeId, tagged::tagged};
+use crate::{Boot, DiskId, NodeId, tagged::tagged};
 
 /// The founders of a cluster with their disks. A catalog lacks the disk of a founder that never registered itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +35,18 @@ tagged! {
         optional 1 => founding: Option<Founding>,
         /// The [age](ClusterIdentity::founded_ms) of that cluster.
         optional 2 => founded_ms: u64,
+        /// The nodes that it knows. Only peers get this.
+        optional 4 => known: Option<KnownNodes>,
     }
+}
+
+/// The nodes in the catalog of one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownNodes {
+    /// The number of recoveries. The catalog may lose nodes in each of them.
+    pub generation: u32,
+    /// The [disks](ClusterIdentity::disks) of the nodes.
+    pub disks: BTreeMap<NodeId, DiskId>,
 }
 
 /// The knowledge by which a node tells its peers from the nodes of other clusters.
@@ -45,6 +56,10 @@ pub struct ClusterIdentity {
     pub founding: Option<Founding>,
     /// The disks of the founders, and of all nodes in its catalog.
     pub disks: BTreeMap<NodeId, DiskId>,
+    /// The latest start of each node in its catalog.
+    pub boots: BTreeMap<NodeId, Boot>,
+    /// The nodes that were removed.
+    pub removed: BTreeSet<NodeId>,
     /// The time at which the cluster has got its secret, in milliseconds since 1970. Of two clusters with one name, clients
     /// choose the later one.
     pub founded_ms: u64,

@@ -42,6 +42,7 @@ mod placement;
 mod planted;
 mod policy;
 pub mod portion;
+mod present;
 mod range;
 pub mod readable;
 pub mod receipt;
@@ -96,6 +97,7 @@ pub use policy::{
     Amount, DefaultQuota, Hidden, NamespacePolicy, Quota, QuotaLimit, RecentClient, RecentRequests, Recorded,
     Recording, Safeguards, Storage, Usage, WhenFull,
 };
+pub use present::Present;
 pub use range::{escape, next_key, unescape};
 pub use record::{Attributes, Body, Expiry, Record, RecordError, Retimed, Revisions};
 pub use report::{CopyProgress, NodeReport, Problem, ProblemKind};

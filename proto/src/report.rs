@@ -104,6 +104,8 @@ pub enum ProblemKind {
     DiskFull,
     /// It is short of memory.
     Memory,
+    /// Its clock differs from the time of the cluster.
+    Clock,
     /// A kind of a later release.
     #[serde(other)]
     Other,
@@ -118,9 +120,9 @@ impl Problem {
             kind,
             message: message.into(),
             // Without the catalog, the replicas that a node has still work.
-            stops_writes: !matches!(kind, Starting | NoMajority),
+            stops_writes: !matches!(kind, Starting | NoMajority | Clock),
             // These nodes still serve reads.
-            unready: !matches!(kind, DiskFull | Memory),
+            unready: !matches!(kind, DiskFull | Memory | Clock),
             ..Problem::default()
         }
     }

@@ -100,6 +100,12 @@ pub enum Planted {
     RevokedKeysRenew,
     /// Accepts an invitation after its expiry.
     InvitationsLast,
+    /// Lets the time jump to the wall clocks when all nodes start, although it was behind them.
+    LagForgotten,
+    /// Lets a node that is its own majority serve before a peer or its original could refuse it.
+    LoneNodeServesAtOnce,
+    /// Keeps a certificate that a clock has issued while it was ahead.
+    FutureCertificatesStay,
     /// Deletes the replica of a former member that has late writes.
     OwedReplicaRemoved,
     /// Keeps each conflict on the member that has found it.

@@ -443,6 +443,12 @@ impl Router {
         }
     }
 
+    /// Returns whether the simulation has planted a bug.
+    #[must_use]
+    pub fn has_planted(&self, bug: crate::Planted) -> bool {
+        self.cluster.has_planted(bug)
+    }
+
     /// Returns the catalog as this node knows it.
     #[must_use]
     pub fn view(&self) -> Arc<View> {
@@ -473,18 +479,33 @@ impl Router {
         let me = self.cluster.config.me;
         let why = format!(
             "the disk lacks data that node {me} had stored before, on which the other nodes rely. It was restored from an \
-             earlier copy of its disk, or it has lost writes that it had confirmed. Replace the node (duet node replace {me}), \
-             and start it with the new id and an empty data directory"
+             earlier copy of its disk, or it has lost writes that it had confirmed. {}",
+            plan::advice::replace(&self.view(), me)
         );
         system_group::refuse(&self.cluster, why).await
     }
 
     /// Records on the disk that the cluster has continued without this node. Returns the reason for the operator.
     pub async fn refuse_lost(&self) -> Error {
-        let why = "this node was declared lost, and the cluster has continued without it. \
-                   To list the writes that only this disk has: duetd --dump | duet recover --compare -. \
-                   To use the machine again, add it as a new node";
-        system_group::refuse(&self.cluster, why.into()).await
+        let advice = plan::advice::add(&self.view());
+        let why = format!(
+            "this node was removed from the cluster or declared lost, and the others have continued without it. {advice}"
+        );
+        system_group::refuse(&self.cluster, why).await
+    }
+
+    /// Records on the disk that it is a copy of that of the node at an address. Returns the reason for the operator.
+    pub async fn refuse_copy(&self, address: &str) -> Error {
+        let me = self.cluster.config.me;
+        let advice = plan::advice::add(&self.view());
+        let why = format!("node {me} answers at {address}, so this machine has a copy of its disk. {advice}");
+        system_group::refuse(&self.cluster, why).await
+    }
+
+    /// Returns the steps that make a new node of this machine.
+    #[must_use]
+    pub fn advice_to_add(&self) -> String {
+        plan::advice::add(&self.view())
     }
 
     /// Returns a function that tells whether the catalog has a start of a node that the disk of a process lacks. It does

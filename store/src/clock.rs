@@ -4,13 +4,14 @@ mod shared;
 
 use std::{
     collections::BTreeSet,
-    fmt,
+    fmt, fs,
     sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use duet_proto::NodeId;
+use duet_proto::{NodeId, Present};
 use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 pub use self::shared::{Reading, SharedTime, Standing};
@@ -19,6 +20,20 @@ pub use self::shared::{Reading, SharedTime, Standing};
 pub trait WallClock: Send + Sync + 'static {
     /// Returns the time in milliseconds since the Unix epoch. It may jump in either direction.
     fn now_ms(&self) -> u64;
+
+    /// Returns the time since the boot of the machine, if the system tells it.
+    fn uptime(&self) -> Option<Uptime> {
+        None
+    }
+}
+
+/// The time since a boot, which no time server sets. It measures the downtime of a node whose machine has kept running.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Uptime {
+    /// The random id of the boot.
+    pub boot: String,
+    /// The milliseconds since then.
+    pub ms: u64,
 }
 
 /// The machine's clock.
@@ -28,6 +43,12 @@ pub struct SystemClock;
 impl WallClock for SystemClock {
     fn now_ms(&self) -> u64 {
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
+    }
+
+    fn uptime(&self) -> Option<Uptime> {
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let seconds: f64 = fs::read_to_string("/proc/uptime").ok()?.split(' ').next()?.parse().ok()?;
+        Some(Uptime { boot, ms: (seconds * 1000.0) as u64 })
     }
 }
 
@@ -91,11 +112,29 @@ impl NodeClock {
     }
 
     /// Returns the best guess of the present time. A node that starts alone is behind by its downtime, which only its wall clock
-    /// knows. Certificates and records for people use this time, but no stamp does.
+    /// knows. Records for people use this time, but no stamp does.
     #[must_use]
     pub fn latest_ms(&self) -> u64 {
         let now_ms = self.now_ms();
         if self.standing() == Standing::Confirmed { now_ms } else { now_ms.max(self.wall_ms()) }
+    }
+
+    /// Returns the date by which certificates are issued and checked.
+    #[must_use]
+    pub fn present(&self) -> Present {
+        self.time().present(self.wall.now_ms(), self.steady_ms())
+    }
+
+    /// Returns how far the wall clocks of most nodes are ahead of the time of the cluster, if they agree.
+    #[must_use]
+    pub fn behind_ms(&self) -> Option<i64> {
+        self.time().behind_ms(self.wall.now_ms(), self.steady_ms())
+    }
+
+    /// Returns the time since the boot of the machine.
+    #[must_use]
+    pub fn uptime(&self) -> Option<Uptime> {
+        self.wall.uptime()
     }
 
     /// Returns the time of the wall clock, in milliseconds since the Unix epoch.
@@ -122,6 +161,16 @@ impl NodeClock {
     /// with them, it does not know the time of the cluster.
     pub fn start_comparing(&self, peers: &BTreeSet<NodeId>) {
         self.time().set_peers(peers, true);
+    }
+
+    /// Notes how far the time of the cluster is behind the wall clock, as the node knows from before its start.
+    pub fn note_lag(&self, lag_ms: u64) {
+        self.time().note_lag(lag_ms);
+    }
+
+    /// Begins the time of a node that is its whole cluster.
+    pub fn begin_alone(&self) {
+        self.time().begin_alone(self.wall.now_ms(), self.steady_ms());
     }
 
     /// Sets the other nodes of the cluster.

@@ -42,6 +42,8 @@ pub const STAGED: &[u8] = b"staged/";
 pub const FALLBACK: &[u8] = b"fallback/";
 /// In `node`: the last time that had passed, and that of the last contact with a majority.
 pub const TIME: &[u8] = b"time";
+/// In `node`: the time of the cluster beside the clocks of the machine.
+pub const ANCHOR: &[u8] = b"anchor";
 /// In `node`, before the rows of deferred writes.
 pub const OUTBOX: &[u8] = b"outbox/";
 /// The prefix of the feeds that a clean stop has saved.

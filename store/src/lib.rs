@@ -65,7 +65,7 @@ pub mod throttle;
 pub use batch::{Batch, Edit, Family};
 pub use blocking_wait::lock_across_writes;
 pub use busy::{Busy, BusyTime};
-pub use clock::{NodeClock, Reading, SharedTime, Standing, SystemClock, WallClock};
+pub use clock::{NodeClock, Reading, SharedTime, Standing, SystemClock, Uptime, WallClock};
 pub use committer::{CommitStats, Committed, Committer, Submission};
 pub use copies::{Copies, Remaining};
 pub use disk::{DiskFull, DiskGuard, only_deletes};

@@ -1,9 +1,9 @@
 //! The chain from a certificate to a trusted authority: whether it is complete, what it may be used
 //! for, and which of its certificates expires first.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use duet_proto::{Certificate, CertificateEnd};
+use duet_proto::{Certificate, CertificateEnd, Present};
 use rustls::{
     CertificateError, RootCertStore,
     client::verify_server_cert_signed_by_trust_anchor,
@@ -14,7 +14,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 
 use crate::{
     Part, TlsError,
-    pki::unix_now,
+    calendar::unix_time,
     source::Source,
     x509::{Facts, is_signed_by},
 };
@@ -24,8 +24,8 @@ pub(crate) struct Authorities {
     pub(crate) roots: Arc<RootCertStore>,
     /// Of each root, in the same order.
     pub(crate) facts: Vec<Facts>,
-    /// When another set of authorities is valid: one of these expires, or a later one begins.
-    pub(crate) next: Option<i64>,
+    /// The authorities of the same file that were outside their validity period.
+    ignored: Vec<Facts>,
     /// The certificates themselves.
     pub(crate) certificates: Vec<CertificateDer<'static>>,
 }
@@ -33,32 +33,36 @@ pub(crate) struct Authorities {
 impl Authorities {
     /// Reads authorities. Those outside their validity period are ignored, as long as at least one
     /// is valid.
-    pub(crate) fn read(source: &Source<'_>) -> Result<Authorities, TlsError> {
+    pub(crate) fn read(source: &Source<'_>, now: Present) -> Result<Authorities, TlsError> {
         let mut roots = RootCertStore::empty();
         let mut valid = Vec::new();
         let mut certificates = Vec::new();
-        let mut next = None;
-        let mut ignored = None;
+        let mut ignored = Vec::new();
+        let mut fault = None;
         for authority in source.certificates()? {
             let facts = Facts::read(&authority).map_err(|why| source.invalid(why))?;
-            match in_time(source.part, &facts) {
+            match in_time(source.part, &facts, now) {
                 Ok(()) => {
                     certificates.push(authority.clone());
                     roots.add(authority).map_err(|why| source.invalid(why))?;
-                    next = [next, Some(facts.until + 1)].into_iter().flatten().min();
                     valid.push(facts);
                 }
                 Err(error) => {
-                    let begins = Some(facts.from).filter(|from| *from > unix_now());
-                    next = [next, begins].into_iter().flatten().min();
-                    ignored = Some(error);
+                    ignored.push(facts);
+                    fault = Some(error);
                 }
             }
         }
-        match ignored {
+        match fault {
             Some(error) if roots.is_empty() => Err(error),
-            _ => Ok(Authorities { roots: Arc::new(roots), facts: valid, next, certificates }),
+            _ => Ok(Authorities { roots: Arc::new(roots), facts: valid, ignored, certificates }),
         }
+    }
+
+    /// Returns whether other authorities of the file are valid now than when it was read.
+    pub(crate) fn have_changed(&self, now: Present) -> bool {
+        let is_valid = |facts| in_time(Part::Authority, facts, now).is_ok();
+        !self.facts.iter().all(is_valid) || self.ignored.iter().any(is_valid)
     }
 
     /// Returns the roots whose certificates fulfil a condition. `None` if there is none.
@@ -70,10 +74,10 @@ impl Authorities {
 }
 
 /// Checks the validity period of a certificate.
-pub(crate) fn in_time(part: Part, facts: &Facts) -> Result<(), TlsError> {
+pub(crate) fn in_time(part: Part, facts: &Facts, now: Present) -> Result<(), TlsError> {
     let from = facts.from;
     let until = facts.until;
-    let now = if facts.is_authority { unix_now() } else { facts.checked_at() };
+    let now = facts.owner_checks_at(now);
     if (from..=until).contains(&now) { Ok(()) } else { Err(TlsError::NotNow { part, from, until, now }) }
 }
 
@@ -122,12 +126,13 @@ impl Chain {
         authorities: &Authorities,
         provider: &Arc<CryptoProvider>,
         (ca, cert): (&Source<'_>, &Source<'_>),
+        now: Present,
     ) -> Result<(), TlsError> {
-        let is_node = self.facts[0].identity().is_ok_and(|identity| identity.node_id().is_some());
+        let now = self.facts[0].owner_checks_at(now);
         for side in [Side::Client, Side::Server] {
-            if matches!(side, Side::Client) || is_node {
-                let verified = self.verify(&authorities.roots, provider, side, self.facts[0].checked_at());
-                verified.map_err(|error| self.explain(&error, side, is_node, authorities, (ca, cert)))?;
+            if matches!(side, Side::Client) || self.is_node() {
+                let verified = self.verify(&authorities.roots, provider, side, now);
+                verified.map_err(|error| self.explain(&error, side, now, authorities, (ca, cert)))?;
             }
         }
         Ok(())
@@ -135,8 +140,13 @@ impl Chain {
 
     /// Returns the certificates whose expiry ends the use of this chain: the first one of the
     /// chain, and that of the authority.
-    pub(crate) fn ends(&self, authorities: &Authorities, provider: &Arc<CryptoProvider>) -> [CertificateEnd; 2] {
-        let now = self.facts[0].checked_at();
+    pub(crate) fn ends(
+        &self,
+        authorities: &Authorities,
+        provider: &Arc<CryptoProvider>,
+        now: Present,
+    ) -> [CertificateEnd; 2] {
+        let now = self.facts[0].owner_checks_at(now);
         // An intermediate authority that is trusted as well still belongs to the chain.
         let elsewhere = |root: &Facts| self.facts.iter().all(|facts| facts.key_info != root.key_info);
         let at_end = |roots: &Arc<RootCertStore>, at| self.verify(roots, provider, Side::Client, at).is_ok();
@@ -162,6 +172,10 @@ impl Chain {
         [end(Certificate::Node, first), end(Certificate::Authority, authority)]
     }
 
+    fn is_node(&self) -> bool {
+        self.facts[0].identity().is_ok_and(|identity| identity.node_id().is_some())
+    }
+
     fn verify(
         &self,
         roots: &Arc<RootCertStore>,
@@ -169,7 +183,7 @@ impl Chain {
         side: Side,
         at: i64,
     ) -> Result<(), rustls::Error> {
-        let at = UnixTime::since_unix_epoch(Duration::from_secs(at.try_into().unwrap_or_default()));
+        let at = unix_time(at);
         let own = &self.certificates[0];
         let others = &self.certificates[1..];
         match side {
@@ -186,7 +200,7 @@ impl Chain {
         &self,
         error: &rustls::Error,
         side: Side,
-        is_node: bool,
+        now: i64,
         authorities: &Authorities,
         (ca, cert): (&Source<'_>, &Source<'_>),
     ) -> TlsError {
@@ -200,10 +214,9 @@ impl Chain {
                     Side::Server => ("serverAuth", |facts| facts.server),
                 };
                 let lacking = self.facts.iter().find(|facts| !has(facts)).unwrap_or(&self.facts[0]);
-                TlsError::MissingUsage { name: lacking.name.clone(), usage, is_node }
+                TlsError::MissingUsage { name: lacking.name.clone(), usage, is_node: self.is_node() }
             }
             E::Expired | E::ExpiredContext { .. } | E::NotValidYet | E::NotValidYetContext { .. } => {
-                let now = unix_now();
                 match self.facts.iter().find(|facts| !(facts.from..=facts.until).contains(&now)) {
                     Some(Facts { name, from, until, .. }) => {
                         TlsError::IntermediateNotNow { name: name.clone(), from: *from, until: *until, now }

@@ -198,7 +198,11 @@ impl Connector {
     /// Returns a dialer on the same network.
     #[must_use]
     pub fn dialer(&self) -> crate::enrolment::Dialer {
-        crate::enrolment::Dialer { network: self.0.network.clone(), seed: self.0.seed }
+        crate::enrolment::Dialer {
+            network: self.0.network.clone(),
+            seed: self.0.seed,
+            calendar: self.tls().calendar().clone(),
+        }
     }
 
     /// Disconnects and refuses the lost nodes of a generation, unless a later one is known.

@@ -128,7 +128,8 @@ impl Endpoint {
         .map_err(failed)?;
         let counters = Arc::new(Counters::default());
         let (accepted, clients) = mpsc::channel(MAX_WAITING_CLIENTS);
-        let (reception, applicants) = Reception::new(&tls, Dialer { network: network.clone(), seed: rng_seed })?;
+        let dialer = Dialer { network: network.clone(), seed: rng_seed, calendar: tls.calendar().clone() };
+        let (reception, applicants) = Reception::new(&tls, dialer)?;
         let shared = Arc::new(Shared {
             reception,
             refused_keys: RefusedKeys::new(tls.clone()),
@@ -195,7 +196,7 @@ impl Endpoint {
         self.shared.peer_tls.current()
     }
 
-    /// Disconnects and refuses the clients with these keys. A removed node may still connect as a peer, to learn of its removal.
+    /// Disconnects and refuses the clients with these keys.
     pub fn refuse_keys(&self, keys: BTreeSet<Fingerprint>) {
         let shared = &self.shared;
         if !shared.refused_keys.replace(keys) {
@@ -345,7 +346,7 @@ async fn accept_connection(shared: Arc<Shared>, incoming: quinn::Incoming, permi
     if let Err(refusal) = accepted {
         shared.counters.refused(refusal);
         match refusal {
-            Refusal::Interrupted => {}
+            Refusal::Interrupted | Refusal::Done => {}
             // A short command connects to several nodes, and ends after the first answer.
             Refusal::Timeout => tracing::debug!(%remote, "a connection has not completed its handshake"),
             _ => tracing::warn!(%remote, reason = refusal.label(), "refused a connection: {refusal}"),

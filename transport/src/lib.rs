@@ -30,6 +30,7 @@
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod absent;
+mod calendar;
 mod chain;
 mod config;
 mod congestion;
@@ -60,6 +61,7 @@ mod wire;
 mod x509;
 
 pub use absent::AbsentPorts;
+pub use calendar::Calendar;
 pub use config::{Config, Disk, Limits, TimeSource};
 pub use connect::{ConnectError, Connection, Connector, Ended, NO_ANSWER, NotSent, Room};
 pub use departure::Departure;

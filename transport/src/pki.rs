@@ -1,23 +1,24 @@
 //! The built-in certificate authority. It issues a certificate for each node and client of one
 //! cluster.
 //!
-//! The keys are Ed25519: small, fast, and with signatures of a fixed size. The simulation needs
-//! that, because the same seed must always give packets of the same size.
+//! The keys are ECDSA with P-256, because browsers accept no Ed25519. Keys from a seed are Ed25519, whose signatures have a fixed
+//! size: in the simulation, the same seed must always give packets of the same size.
 
-use std::{net::IpAddr, time::SystemTime};
+use std::net::IpAddr;
 
 use duet_proto::{ClusterName, enrolment::Fingerprint};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha20Rng;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SanType, SerialNumber, SubjectPublicKeyInfo,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PublicKeyData, SanType, SerialNumber,
+    SubjectPublicKeyInfo,
 };
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use time::{Duration, OffsetDateTime};
 
 use crate::{
-    Identity, Part, Principal, Tls,
+    Calendar, Identity, Part, Principal, Tls,
     enrolment::Presented,
     source::{self, Source},
     x509::{LINEAGE_BYTES, RENEWABLE, is_signed_by},
@@ -69,20 +70,21 @@ impl Validity {
         Validity { from: now - 3600, until: now + i64::from(days) * 86_400 }
     }
 
-    /// Returns a period of `seconds` from now on. It begins an eighth of that ago, but at most an hour.
+    /// Returns a period of `seconds` from the time `now` on. It begins an eighth of that earlier, but at most an hour.
     #[must_use]
-    pub fn seconds(seconds: u32) -> Validity {
-        let now = unix_now();
+    pub fn seconds(seconds: u32, now: i64) -> Validity {
         Validity { from: now - i64::from(seconds / 8).min(3600), until: now + i64::from(seconds) }
     }
+
+    /// From 1970 on, without an end as in RFC 5280, section 4.1.2.5. No wrong clock can shorten it.
+    pub const ALWAYS: Validity = Validity { from: 0, until: 253_402_300_799 };
 
     /// From 2000 to 2100, for simulations with a clock of their own.
     pub const CENTURY: Validity = Validity { from: 946_684_800, until: 4_102_444_800 };
 }
 
 pub(crate) fn unix_now() -> i64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
+    Calendar::default().now().likely
 }
 
 /// A certificate and its private key, in PEM.
@@ -335,15 +337,12 @@ fn serial(beginning: &[u8], random: Option<&mut ChaCha20Rng>) -> SerialNumber {
     SerialNumber::from_slice(&serial)
 }
 
-/// Makes an Ed25519 key in PKCS #8 version 1 (RFC 8410): a fixed header and 32 random bytes.
-/// OpenSSL 3.0 cannot read version 2, which the library writes for keys that it makes itself.
+/// Creates a key. One from a seed is in PKCS #8 version 1 (RFC 8410): a fixed header and 32 random bytes.
 fn new_key(random: Option<&mut ChaCha20Rng>) -> Result<KeyPair, rcgen::Error> {
+    let Some(random) = random else { return KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256) };
     let mut der = vec![0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
     let mut seed = [0u8; 32];
-    match random {
-        Some(random) => random.fill_bytes(&mut seed),
-        None => rand::rng().fill_bytes(&mut seed),
-    }
+    random.fill_bytes(&mut seed);
     der.extend_from_slice(&seed);
     KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(der), &PKCS_ED25519)
 }

@@ -71,12 +71,14 @@ refusals! {
     Copied = 17, "copied", "another process with the identity of this node is running";
     /// The disk of the node lacks data that the node had stored before.
     Behind = 18, "behind", "the disk of the node lacks data that the node had stored before";
-    /// An operator has declared the node lost.
-    Lost = 19, "lost", "the node was declared lost, and the cluster has continued without it";
+    /// An operator has removed the node, or declared it lost.
+    Lost = 19, "lost", "the node was removed or declared lost, and the cluster has continued without it";
     /// The node has learned of a recovery, of which its next greeting tells.
     Recovered = 20, "recovered", "the cluster was recovered; connect again";
     /// The node belongs to another cluster with the same name.
     OtherFounding = 21, "other_founding", "the node belongs to another cluster with the same name; stop the nodes of the earlier one";
+    /// The catalog of the node lacks another node that it should have.
+    Diverged = 22, "diverged", "the node runs without a node that has joined it earlier, as after a return to an old copy of its disk";
     /// The other side presented no certificate.
     NoCertificate = 256, "no_certificate", "the other side has no certificate";
     /// The certificate was issued by another authority.

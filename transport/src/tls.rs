@@ -27,9 +27,9 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
 use crate::{
-    Identity, Part, Refusal, Revoked, TlsError,
+    Calendar, Identity, Part, Refusal, Revoked, TlsError,
+    calendar::ByCalendar,
     chain::{Authorities, Chain, client_verifier, in_time, verify_server},
-    pki::unix_now,
     source::{self, Source},
     x509::Facts,
 };
@@ -39,6 +39,7 @@ use crate::{
 pub struct Tls {
     pub(crate) inner: Arc<Inner>,
     revoked: Revoked,
+    calendar: Calendar,
     /// The file of the certificate, unless that has the key or the authorities, too.
     pub(crate) file: Option<Arc<PathBuf>>,
 }
@@ -67,11 +68,17 @@ impl Tls {
     /// # Errors
     /// [`TlsError`] says which file, and what is wrong with it.
     pub fn load(ca: &Path, cert: &Path, key: &Path) -> Result<Tls, TlsError> {
+        Tls::load_by(Calendar::default(), ca, cert, key)
+    }
+
+    /// Like [`Tls::load`], with another date than that of the machine's clock.
+    #[doc(hidden)]
+    pub fn load_by(calendar: Calendar, ca: &Path, cert: &Path, key: &Path) -> Result<Tls, TlsError> {
         let read = |part, path| source::read(part, path).map(|bytes| (part, path, bytes));
         let files = [read(Part::Authority, ca)?, read(Part::Certificate, cert)?, read(Part::Key, key)?];
         let [ca, cert, key] =
             files.each_ref().map(|(part, path, bytes)| Source { part: *part, path: Some(path), bytes });
-        Tls::read(&ca, &cert, &key)
+        Tls::read(calendar, &ca, &cert, &key)
     }
 
     /// Takes the contents of the three files and checks that they are valid now and belong
@@ -84,12 +91,17 @@ impl Tls {
     /// # Errors
     /// [`TlsError`] says which part, and what is wrong with it.
     pub fn from_pem(ca: &[u8], cert: &[u8], key: &[u8]) -> Result<Tls, TlsError> {
-        let source = |part, bytes| Source { part, path: None, bytes };
-        Tls::read(&source(Part::Authority, ca), &source(Part::Certificate, cert), &source(Part::Key, key))
+        Tls::from_pem_by(Calendar::default(), ca, cert, key)
     }
 
-    fn read(ca: &Source<'_>, cert: &Source<'_>, key: &Source<'_>) -> Result<Tls, TlsError> {
-        let authorities = Authorities::read(ca)?;
+    pub(crate) fn from_pem_by(calendar: Calendar, ca: &[u8], cert: &[u8], key: &[u8]) -> Result<Tls, TlsError> {
+        let source = |part, bytes| Source { part, path: None, bytes };
+        Tls::read(calendar, &source(Part::Authority, ca), &source(Part::Certificate, cert), &source(Part::Key, key))
+    }
+
+    fn read(calendar: Calendar, ca: &Source<'_>, cert: &Source<'_>, key: &Source<'_>) -> Result<Tls, TlsError> {
+        let now = calendar.now();
+        let authorities = Authorities::read(ca, now)?;
         let mut found = Vec::new();
         for der in cert.certificates()? {
             let facts = Facts::read(&der).map_err(|why| cert.invalid(why))?;
@@ -99,16 +111,30 @@ impl Tls {
         let pair = own_pair(&found, key, &provider)?;
         // Without a pair, the first certificate may still show a more important fault.
         let own = pair.as_ref().map_or(0, |(own, _)| *own);
-        in_time(Part::Certificate, &found[own].1)?;
+        in_time(Part::Certificate, &found[own].1, now)?;
         let identity = found[own].1.identity()?;
         let (own, key) = pair.ok_or(TlsError::KeyMismatch)?;
         let chain = Chain::new(found, own);
-        chain.check(&authorities, &provider, (ca, cert))?;
-        let ends = chain.ends(&authorities, &provider);
+        chain.check(&authorities, &provider, (ca, cert), now)?;
+        let ends = chain.ends(&authorities, &provider, now);
         let inner = Inner { identity, authorities, chain, key, ends, provider };
         let file = cert.path.filter(|_| cert.keys().is_err() && cert.bytes != ca.bytes);
         let file = file.and_then(|path| std::path::absolute(path).ok()).map(Arc::new);
-        Ok(Tls { inner: Arc::new(inner), revoked: Revoked::default(), file })
+        Ok(Tls { inner: Arc::new(inner), revoked: Revoked::default(), calendar, file })
+    }
+
+    /// Returns the same certificates, for handshakes that take their date from a calendar.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_calendar(self, calendar: Calendar) -> Tls {
+        Tls { calendar, ..self }
+    }
+
+    /// Returns the source of the date for handshakes and renewals.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn calendar(&self) -> &Calendar {
+        &self.calendar
     }
 
     /// Returns the same certificates with a list of revoked ones. Connections with certificates on
@@ -160,7 +186,7 @@ impl Tls {
     /// trusted one has expired. The files should then be read again.
     #[must_use]
     pub fn is_outdated(&self) -> bool {
-        self.inner.authorities.next.is_some_and(|at| at <= unix_now())
+        self.inner.authorities.have_changed(self.calendar.now())
     }
 
     /// Checks that the certificate belongs to `cluster`.
@@ -178,8 +204,9 @@ impl Tls {
     /// Returns whether the certificate of the node at the other end of a connection would pass a handshake now.
     pub(crate) fn trusts(&self, connection: &quinn::Connection) -> bool {
         let Inner { authorities, provider, .. } = &*self.inner;
-        let verify =
-            |(own, others)| verify_server(own, others, &authorities.roots, provider, UnixTime::now()).is_ok();
+        let verify = |(own, others)| {
+            verify_server(own, others, &authorities.roots, provider, self.calendar.time_for(own)).is_ok()
+        };
         let chain = remote_certificates(connection);
         chain.split_first().is_some_and(verify) && !is_revoked(connection, &self.revoked)
     }
@@ -201,6 +228,7 @@ impl Tls {
         let roots = &authorities.roots;
         let chain = &chain.certificates;
         let verifier = client_verifier(roots, provider).map_err(|e| invalid(Part::Authority, e))?;
+        let verifier = Arc::new(ByCalendar { verifier, calendar: self.calendar.clone() });
         let mut config = rustls::ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
             .and_then(|c| c.with_client_cert_verifier(verifier).with_single_cert(chain.clone(), key.clone_key()))
@@ -217,7 +245,7 @@ impl Tls {
         let Inner { authorities, chain, key, provider, .. } = &*self.inner;
         let roots = &authorities.roots;
         let chain = &chain.certificates;
-        let verifier = AnyNode { roots: roots.clone(), provider: provider.clone() };
+        let verifier = AnyNode { roots: roots.clone(), provider: provider.clone(), calendar: self.calendar.clone() };
         let mut config = rustls::ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
             .map_err(|e| invalid(Part::Certificate, e))?
@@ -267,6 +295,7 @@ impl HmacKey for ResetKey {
 struct AnyNode {
     roots: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
+    calendar: Calendar,
 }
 
 impl ServerCertVerifier for AnyNode {
@@ -276,8 +305,9 @@ impl ServerCertVerifier for AnyNode {
         intermediates: &[CertificateDer<'_>],
         _server_name: &ServerName<'_>,
         _ocsp_response: &[u8],
-        now: UnixTime,
+        _machine_time: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        let now = self.calendar.time_for(end_entity);
         verify_server(end_entity, intermediates, &self.roots, &self.provider, now)?;
         Ok(ServerCertVerified::assertion())
     }

@@ -20,7 +20,8 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use crate::{
-    Part, Principal, TlsError,
+    Calendar, Part, Principal, TlsError,
+    calendar::unix_time,
     chain::{Chain, in_time},
     source::{self, Source},
     tls::own_pair,
@@ -55,6 +56,7 @@ pub struct ClusterClient {
 #[derive(Clone, Debug)]
 pub struct WebTls {
     config: Arc<ServerConfig>,
+    own: Facts,
     required: Option<Arc<dyn ClientCertVerifier>>,
     cluster: ClusterName,
     of_cluster: Arc<dyn ClientCertVerifier>,
@@ -79,7 +81,7 @@ impl WebTls {
     pub fn cluster_client(&self, certificates: &[CertificateDer<'_>]) -> Option<ClusterClient> {
         let (own, others) = certificates.split_first()?;
         let facts = Facts::read(own).ok()?;
-        let time = UnixTime::since_unix_epoch(Duration::from_secs(facts.checked_at().try_into().ok()?));
+        let time = unix_time(facts.owner_checks_at(Calendar::default().now()));
         self.of_cluster.verify_client_cert(own, others, time).ok()?;
 
         let identity = facts.identity().ok().filter(|identity| identity.cluster == self.cluster)?;
@@ -93,7 +95,8 @@ impl WebTls {
         Some(x509_parser::parse_x509_certificate(certificate).ok()?.1.tbs_certificate.subject_pki.raw)
     }
 
-    /// Reads a certificate and its private key, in the forms that [`Tls::load`](crate::Tls::load) accepts.
+    /// Reads a certificate and its private key, in the forms that [`Tls::load`](crate::Tls::load) accepts. The certificate may be
+    /// outside its validity period.
     ///
     /// # Errors
     /// [`TlsError`] says which file, and what is wrong with it.
@@ -108,8 +111,9 @@ impl WebTls {
             found.push((der, facts));
         }
         let (own, key) = own_pair(&found, &key, &provider)?.ok_or(TlsError::KeyMismatch)?;
-        in_time(Part::Certificate, &found[own].1)?;
-        let chain = Chain::new(found, own).into_certificates();
+        let chain = Chain::new(found, own);
+        let own = chain.facts[0].clone();
+        let chain = chain.into_certificates();
 
         let required = clients.required.as_deref().map(|path| verifier(path, &provider)).transpose()?;
         let of_cluster = verifier(&clients.cluster_authorities, &provider)?;
@@ -123,7 +127,22 @@ impl WebTls {
             .and_then(|config| config.with_client_cert_verifier(in_handshake).with_single_cert(chain, key))
             .map_err(|why| TlsError::Invalid { part: Part::Certificate, why: why.to_string() })?;
         config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
-        Ok(WebTls { config: Arc::new(config), required, cluster: clients.cluster.clone(), of_cluster })
+        Ok(WebTls { config: Arc::new(config), own, required, cluster: clients.cluster.clone(), of_cluster })
+    }
+
+    /// Checks the validity period of the service's certificate by the machine's clock.
+    ///
+    /// # Errors
+    /// [`TlsError::NotNow`].
+    pub fn check_period(&self) -> Result<(), TlsError> {
+        in_time(Part::Certificate, &self.own, Calendar::default().now())
+    }
+
+    /// Returns whether a handshake has failed because the client cannot check signatures of the service's key.
+    #[must_use]
+    pub fn has_unknown_key_type(error: &std::io::Error) -> bool {
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+        cause == Some(&rustls::Error::PeerIncompatible(rustls::PeerIncompatible::NoSignatureSchemesInCommon))
     }
 
     /// Returns the configuration for new connections.

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use duet_proto::enrolment::Fingerprint;
+use duet_proto::{Present, enrolment::Fingerprint};
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, GeneralName, SubjectPublicKeyInfo, X509Certificate, X509Name};
 
-use crate::{Identity, InvalidIdentity, pki::unix_now};
+use crate::{Identity, InvalidIdentity};
 
 /// Longest name in a message, in characters.
 const NAME: usize = 100;
@@ -100,9 +100,17 @@ impl Facts {
         Fingerprint::of(&self.key_info)
     }
 
+    /// Returns the time at which others check it: the first one that may be the present, and is not before its beginning.
+    ///
+    /// A renewable certificate is never too new. Its signer has issued it already, so only a wrong clock can make it look so.
+    pub(crate) fn checked_at(&self, now: Present) -> i64 {
+        let begun = now.earliest.max(self.from);
+        if self.is_renewable { begun } else { begun.min(now.latest) }
+    }
+
     /// Returns the time at which its owner checks it. After its expiry, a renewable certificate still gets a successor.
-    pub(crate) fn checked_at(&self) -> i64 {
-        if self.is_renewable { unix_now().min(self.until) } else { unix_now() }
+    pub(crate) fn owner_checks_at(&self, now: Present) -> i64 {
+        if self.is_renewable { self.from } else { self.checked_at(now) }
     }
 
     /// Returns whether it is its own issuer, as the root of an authority is.

@@ -97,7 +97,7 @@ fn of_members(report: &Report, row: &NamespaceRow) -> Option<Affected> {
                 _ if away.is_empty() => found,
                 true => found
                     .help("If a node is lost, replace it", format!("duet ns replicas {name} {}", members.join(","))),
-                false => found.help("If a node is lost, replace it", format!("duet node replace {}", away[0])),
+                false => found.help("If a node is lost, replace it", report.replace_command(away[0])),
             }
         }
         _ => {

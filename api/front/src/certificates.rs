@@ -74,14 +74,17 @@ impl Certificates {
         if current.written == written {
             return;
         }
-        current.written = written;
         let section = self.section;
-        match self.files.load(self.protocols) {
+        match self.files.load(self.protocols).and_then(|tls| tls.check_period().map(|()| tls)) {
             Ok(tls) => {
-                current.tls = Arc::new(tls);
+                *current = Loaded { tls: Arc::new(tls), written };
                 tracing::info!("loaded the new certificates for clients of {section}");
             }
             Err(error) => {
+                // The clock may be wrong, so the next look tries again.
+                if !matches!(error, TlsError::NotNow { .. }) {
+                    current.written = written;
+                }
                 tracing::error!(%error, "the new certificates for clients of {section} cannot be used; the old ones stay in use");
             }
         }

@@ -12,7 +12,7 @@ use duet_proto::{NamespaceName, enrolment::Fingerprint};
 use duet_transport::{RefusedKeys, WebTls};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
+    net::{TcpListener, TcpSocket, TcpStream},
     sync::{Semaphore, watch},
     task::JoinSet,
     time::{interval, sleep, timeout},
@@ -30,6 +30,8 @@ use crate::{
 pub const CONNECTIONS: usize = 10_000;
 /// Displaced connections that may still be closing.
 const CLOSING: usize = 16;
+/// Connections that the kernel has accepted, and the service has not taken yet.
+const BACKLOG: u32 = 1024;
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Certificates and passwords are looked at this often.
 const LOOK: Duration = Duration::from_secs(10);
@@ -136,7 +138,8 @@ impl Settings {
     /// # Errors
     /// [`FrontError`].
     pub fn check(&self) -> Result<(), FrontError> {
-        self.load().map(drop)
+        let (certificates, _) = self.load()?;
+        Ok(certificates.map_or(Ok(()), |certificates| certificates.current().check_period())?)
     }
 
     fn load(&self) -> Result<(Option<Arc<Certificates>>, Access), FrontError> {
@@ -184,10 +187,15 @@ impl Front {
     /// [`FrontError`].
     pub async fn bind(settings: Settings) -> Result<Front, FrontError> {
         let (certificates, access) = settings.load()?;
+        // The clock of a machine that has just booted may be wrong. Clients have their own clocks.
+        if let Some(Err(error)) = certificates.as_ref().map(|certificates| certificates.current().check_period()) {
+            tracing::warn!(%error, "clients of {} may refuse its certificate", settings.section);
+        }
+
         let mut listeners = Vec::new();
         for listener in &settings.listeners {
             let address = listener.address;
-            let bound = TcpListener::bind(address).await.map_err(|source| FrontError::Bind { address, source })?;
+            let bound = listen(address).map_err(|source| FrontError::Bind { address, source })?;
             listeners.push((bound, listener.clone()));
         }
         Ok(Front { settings, listeners, certificates, users: Arc::new(Users::new(access)) })
@@ -234,6 +242,17 @@ impl Front {
         // Connections end by themselves, or with the process.
         timeout(STOP, slots.acquire_many(sockets as u32)).await.ok();
     }
+}
+
+/// Opens a port. On `[::]`, it serves IPv4 as well, whatever the default of the system is.
+fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv6() { TcpSocket::new_v6() } else { TcpSocket::new_v4() }?;
+    if address.is_ipv6() {
+        socket2::SockRef::from(&socket).set_only_v6(false)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 struct Shared<S> {
@@ -315,6 +334,13 @@ impl<S: Protocol> Shared<S> {
         let handshake = TlsAcceptor::from(tls.config()).accept(stream);
         let stream = match timeout(HANDSHAKE, handshake).await {
             Ok(Ok(stream)) => stream,
+            Ok(Err(error)) if WebTls::has_unknown_key_type(&error) => {
+                return tracing::warn!(
+                    %address,
+                    "a client of {section} supports no signature of the key in `{section}.key`; browsers refuse Ed25519, so \
+                     use a certificate with ECDSA or RSA (docs/certificates.md)"
+                );
+            }
             Ok(Err(error)) => {
                 return tracing::debug!(%error, %address, "the handshake of a client of {section} has failed");
             }

@@ -79,6 +79,17 @@ impl Call {
         if let Some(name) = binding.find(|name| !route.parameters().any(|(known, _)| *name == known)) {
             return Err(Problem::invalid(format!("this route does not support the header {name}")));
         }
+        // hyper removes only `chunked`, so a value would be stored with its other codings.
+        if head
+            .headers
+            .get_all(header::TRANSFER_ENCODING)
+            .iter()
+            .any(|codings| !codings.as_bytes().eq_ignore_ascii_case(b"chunked"))
+        {
+            return Err(Problem::invalid(
+                "the only supported Transfer-Encoding is chunked; send the body uncompressed",
+            ));
+        }
         let key = route.path.ends_with("{key}").then_some("key");
         let known = || route.parameters().map(|(name, _)| name).filter(|name| !is_header(name)).chain(key);
         for pair in head.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {

@@ -123,7 +123,6 @@ impl IntoResponse for Problem {
             response.headers_mut().insert(header::RETRY_AFTER, 1.into());
         }
         if self.status == StatusCode::UNAUTHORIZED {
-            // With `Basic`, a browser would ask for a password and keep it.
             response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         response

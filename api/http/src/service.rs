@@ -79,6 +79,7 @@ impl Service {
         request.extensions_mut().insert(self.users.clone());
         request.extensions_mut().insert(self.last_conflicts.clone());
         let has_body = !request.body().is_end_stream();
+        let is_browser = request.headers().contains_key("sec-fetch-site");
         // The address of the client gives these requests no right. A load balancer checks health with any `Host`.
         let has_secret = request.headers().contains_key(header::AUTHORIZATION)
             || [LOGIN, READY, HEALTH].contains(&request.uri().path());
@@ -88,6 +89,10 @@ impl Service {
             Ok(()) => ROUTER.clone().call(request).await.into_response(),
             Err(problem) => problem.into_response(),
         };
+        // wget and Java send a password only on request. A browser would ask its user for one, and keep it.
+        if response.status() == StatusCode::UNAUTHORIZED && !is_browser {
+            response.headers_mut().append(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"duet\""));
+        }
         // The rest of the body is still on its way. A client that sent its next write on this connection would lose the answer.
         if has_body && !response.status().is_success() && response.extensions().get::<BodyWasRead>().is_none() {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));

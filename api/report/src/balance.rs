@@ -112,7 +112,7 @@ pub fn standstill(balance: &Balance) -> Option<String> {
     let outage = balance.outage.as_ref().map(|outage| {
         format!(
             "nothing moves while {outage}; if they are lost for good, \
-             run duet node replace or duet node drain for each of them"
+             run duet node drain for each of them, or replace them (docs/recovery.md)"
         )
     });
     outage.or(balance.held.then(|| "all moves are held; to continue: duet balance --resume".into()))

@@ -2,7 +2,7 @@
 
 mod document;
 
-use std::path::Path;
+use std::{fs::File, path::Path};
 
 use bytes::Bytes;
 use duet_client::Client;
@@ -10,8 +10,9 @@ use duet_command::{
     connection::open,
     entries::Row,
     failure::{Exit, Failure, about},
+    files::read_at_most,
     output::Printer,
-    prompt::standard_input,
+    prompt::{INPUT_BYTES, standard_input},
 };
 use duet_proto::{ActionResult, Outcome, Stamp};
 use duet_report::text::escape;
@@ -27,7 +28,7 @@ pub(super) async fn run(client: &Client, args: &Txn, printer: Printer) -> Result
     let text = if args.file == Path::new("-") {
         standard_input().await?
     } else {
-        std::fs::read(&args.file).map_err(about(&args.file))?
+        File::open(&args.file).and_then(|file| read_at_most(file, INPUT_BYTES)).map_err(about(&args.file))?
     };
     let txn =
         Transaction::parse(&text).map_err(|why| Failure::usage(format!("the transaction is not valid: {why}")))?;

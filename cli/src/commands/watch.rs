@@ -147,11 +147,11 @@ fn save(file: &Path, cursor: &WatchCursor) -> Result<(), Failure> {
 
 /// Returns the position in a file, or `None` if the file does not exist.
 fn saved(file: &Path) -> Result<Option<WatchCursor>, Failure> {
-    let text = match fs::read_to_string(file) {
+    let text = match fs::File::open(file).and_then(|file| duet_command::files::read_at_most(file, 1 << 20)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         text => text.map_err(about(file))?,
     };
-    let cursor = text.parse().map_err(|_| {
+    let cursor = String::from_utf8_lossy(&text).parse().map_err(|_| {
         Failure::failed(format!("{} has no position of a watch; name another file with --state", quoted(file)))
     })?;
     say(format!("continuing after the events that {} has seen", quoted(file)));

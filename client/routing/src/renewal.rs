@@ -35,11 +35,13 @@ pub(crate) enum Need {
 
 impl Need {
     pub(crate) fn of(connector: &Connector) -> Need {
-        let own = Presented::of(&connector.tls());
+        let tls = connector.tls();
+        let own = Presented::of(&tls);
+        let now = tls.calendar().now();
         // A node renews the certificate of its forwarder.
-        match own.is_renewable() && own.is_due() && connector.identity().role().is_some() {
+        match own.is_renewable() && own.is_due(now) && connector.identity().role().is_some() {
             false => Need::None,
-            true if own.left_s() > URGENT_S => Need::Soon,
+            true if own.left_s(now) > URGENT_S => Need::Soon,
             true => Need::Now,
         }
     }

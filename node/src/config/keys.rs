@@ -197,8 +197,8 @@ pub(super) const KEYS: &[Key] = &[
         "empty_data_dir",
         Kind::Choice(&["accept", "refuse"]),
         Default("accept"),
-        "Whether the node starts without a store in `data_dir`. A sole founder whose disk is not mounted would \
-         found a second cluster",
+        "Whether the node may make its first start without a store in `data_dir`. Later starts always need one, because the \
+         node leaves a mark beside this file",
     ),
     key(
         "new_cluster",

@@ -46,6 +46,8 @@ pub(crate) const SHORTEST_LIFETIME_S: u64 = 30;
 /// The checked configuration of one node.
 #[derive(Clone, Debug)]
 pub struct Resolved {
+    /// The configuration file, if there is one.
+    pub file: Option<PathBuf>,
     /// The id of this node.
     pub node: NodeId,
     /// The name of its cluster.
@@ -211,6 +213,7 @@ impl Resolved {
         let layers = Layers::gather(None, None);
         let read = Reader(&layers);
         Resolved {
+            file: None,
             node,
             cluster,
             listen,
@@ -245,17 +248,17 @@ impl Resolved {
     /// # Errors
     /// All faults of the configuration.
     pub fn load(matches: &ArgMatches) -> Result<Resolved, ConfigError> {
-        Resolved::from_layers(gather(matches)?, matches.get_one::<PathBuf>("config").and_then(|path| path.parent()))
+        Resolved::from_layers(gather(matches)?, matches.get_one::<PathBuf>("config").map(PathBuf::as_path))
     }
 
     /// Reads the text of a file alone, without variables and flags.
     pub(crate) fn of_file(path: &Path, text: &str) -> Result<Resolved, ConfigError> {
-        Resolved::from_layers(Layers::gather(Some((path, text)), None), path.parent())
+        Resolved::from_layers(Layers::gather(Some((path, text)), None), Some(path))
     }
 
-    /// Relative paths are relative to `base`, the folder of the file. The folder can therefore be
+    /// Relative paths are relative to the folder of the file. The folder can therefore be
     /// moved.
-    fn from_layers(mut layers: Layers, base: Option<&Path>) -> Result<Resolved, ConfigError> {
+    fn from_layers(mut layers: Layers, file: Option<&Path>) -> Result<Resolved, ConfigError> {
         let mut faults = std::mem::take(&mut layers.faults);
         // The values in a file that is not TOML are unknown.
         if !faults.iter().any(|fault| matches!(fault, Fault::Syntax { .. })) {
@@ -263,7 +266,7 @@ impl Resolved {
             faults.extend(combinations::impossible(&layers));
         }
         ConfigError::unless_none(faults)?;
-        Ok(Reader(&layers).resolved(base.unwrap_or(Path::new("")))?)
+        Ok(Reader(&layers).resolved(file)?)
     }
 }
 
@@ -330,7 +333,8 @@ pub fn command(version: String) -> Command {
 struct Reader<'a>(&'a Layers);
 
 impl Reader<'_> {
-    fn resolved(&self, base: &Path) -> Result<Resolved, Fault> {
+    fn resolved(&self, file: Option<&Path>) -> Result<Resolved, Fault> {
+        let base = file.and_then(Path::parent).unwrap_or(Path::new(""));
         let path = |key| self.text(key).map(|text| base.join(text));
         let node = NodeId(u32::try_from(self.required_number("node_id")?).unwrap_or(u32::MAX));
         let listen = self.socket("listen")?.ok_or_else(|| missed("listen"))?;
@@ -341,6 +345,7 @@ impl Reader<'_> {
         };
         let etcd = self.etcd(base, &advertise)?;
         Ok(Resolved {
+            file: file.map(Path::to_owned),
             node,
             cluster: self.cluster()?,
             listen,

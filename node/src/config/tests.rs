@@ -28,7 +28,7 @@ value_bytes = 2_000_000
 fn resolve(file: &str, args: &[&str]) -> Result<Resolved, ConfigError> {
     let matches = command("0".into()).get_matches_from(std::iter::once(&"duetd").chain(args));
     let path = Path::new("/etc/duet/duetd.toml");
-    Resolved::from_layers(Layers::gather(Some((path, file)), Some(&matches)), path.parent())
+    Resolved::from_layers(Layers::gather(Some((path, file)), Some(&matches)), Some(path))
 }
 
 fn message(file: &str, args: &[&str]) -> String {

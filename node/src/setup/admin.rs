@@ -3,7 +3,7 @@
 use duet_command::{contexts::Contexts, failure::Failure, invitation::ClientFiles};
 use duet_proto::Role;
 use duet_transport::{
-    CertificateAuthority, Identity, Principal, PrivateKey, Tls, Validity,
+    Calendar, CertificateAuthority, Identity, Principal, PrivateKey, Tls, Validity,
     enrolment::{self, Access, Presented},
 };
 
@@ -13,7 +13,7 @@ use crate::{config::Resolved, daemon, renewal, signer::address_of};
 /// Gives the caller a context with the role admin, unless there is one. Returns a line for the summary.
 pub(super) fn set_up(config: &Resolved, places: &Places) -> Result<Option<String>, Failure> {
     let Some(key_file) = &config.renewal.authority_key else { return Ok(None) };
-    let tls = daemon::certificates(config).map_err(failed)?;
+    let tls = daemon::certificates(config, Calendar::default()).map_err(failed)?;
     let authority = CertificateAuthority::of_signer(&tls, key_file).map_err(failed)?;
     let contexts = Contexts::of_user()?;
 
@@ -35,7 +35,7 @@ pub(super) fn set_up(config: &Resolved, places: &Places) -> Result<Option<String
 
     let identity = Identity::client(config.cluster.clone(), &client, Role::Admin).map_err(failed)?;
     let key = PrivateKey::generate(None).map_err(failed)?;
-    let validity = Validity::seconds(config.renewal.lifetime_s);
+    let validity = Validity::seconds(config.renewal.lifetime_s, tls.calendar().now().likely);
     let certificate = authority.certify(key.certificate(), &identity, validity, &[]).map_err(failed)?;
     places.write(&renewal::new_admin_file(key_file), &certificate, Access::PUBLIC)?;
 

@@ -16,8 +16,9 @@ use super::{
     args::{Options, advertised},
     failed,
     places::Places,
+    sandbox,
 };
-use crate::{config::Resolved, daemon, signer::address_of};
+use crate::{config::Resolved, data_dir, signer::address_of};
 
 const API_PORT: u16 = 7480;
 /// So many of the longest names fit into a request to a signer.
@@ -41,15 +42,18 @@ struct File(Table);
 
 impl Draft {
     /// Applies the options. The successor of a node on the same machine keeps the other settings of the `earlier` one.
+    /// On a copy of that machine, it keeps no address.
     pub(super) fn new(
         options: &Options,
         places: &Places,
         earlier: Option<&(String, Resolved)>,
+        is_copy: bool,
     ) -> Result<Draft, Failure> {
         let mut file = File(earlier.map_or("", |(text, _)| text).parse().map_err(failed)?);
         let earlier = earlier.map(|(_, config)| config);
 
-        let kept = earlier.filter(|_| options.listen.is_none() && options.advertise.is_none());
+        let on_this_machine = earlier.filter(|_| !is_copy);
+        let kept = on_this_machine.filter(|_| options.listen.is_none() && options.advertise.is_none());
         let advertise = options.advertise.clone().or_else(|| advertised(&kept?.advertise).ok());
         let listen = options.listen.or(kept.map(|config| config.listen));
         let port = advertise
@@ -62,8 +66,9 @@ impl Draft {
         let listen = listen.unwrap_or_else(|| SocketAddr::new(listening_ip(host.as_deref()), port));
         file.set("listen", listen.to_string());
 
-        let aliases =
-            earlier.filter(|_| options.hosts.is_empty()).map_or_else(|| options.hosts.clone(), certified_hosts);
+        let aliases = on_this_machine
+            .filter(|_| options.hosts.is_empty())
+            .map_or_else(|| options.hosts.clone(), certified_hosts);
         if aliases.len() > ALIASES {
             return Err(Failure::usage(format!("name at most {ALIASES} hosts with --hosts")));
         }
@@ -95,10 +100,10 @@ impl Draft {
         Ok(Draft { resolved: file.resolve(places)?, file, host, port, aliases })
     }
 
-    /// Checks that the node could start here. An interrupted run may have left an empty store.
-    pub(super) fn check_machine(&self, places: &Places, was_interrupted: bool) -> Result<(), Failure> {
+    /// Checks that the node could start here. An interrupted run may have left a store, and so may a refused node.
+    pub(super) fn check_machine(&self, places: &Places, may_have_store: bool) -> Result<(), Failure> {
         let Resolved { data_dir, listen, http, api, .. } = &self.resolved;
-        if data_dir.is_dir() && daemon::has_store(data_dir) && !was_interrupted {
+        if data_dir.is_dir() && data_dir::has_store(data_dir) && !may_have_store {
             return Err(failed(format!(
                 "{} has the data of an earlier node, or cannot be read. If you no longer need the data, stop duetd, and \
                  move it away; otherwise that node needs its {}",
@@ -114,8 +119,10 @@ impl Draft {
         let api = api.iter().flat_map(|api| &api.listeners).map(|listener| (listener.address, "--api-listen"));
         for (address, flag) in api.chain(http.map(|address| (address, "--http"))) {
             TcpListener::bind(address).map_err(|error| busy(format!("TCP {address}"), flag, error))?;
+            sandbox::check_port(places, address, flag)?;
         }
-        Ok(())
+        sandbox::check_port(places, *listen, "--listen or --advertise")?;
+        sandbox::check_folder(places, data_dir)
     }
 
     /// Adds what the cluster has decided.

@@ -11,13 +11,15 @@ mod admin;
 mod args;
 mod draft;
 mod places;
+mod sandbox;
 mod start;
 
-use std::fmt::Display;
+use std::{fmt::Display, io, net::UdpSocket, sync::Arc};
 
 use duet_command::{
-    failure::Failure,
+    failure::{Failure, about},
     invitation::{self, PendingKey},
+    output::say,
     pki,
 };
 use duet_proto::{
@@ -25,9 +27,10 @@ use duet_proto::{
     enrolment::{Certified, Hidden, Machine},
 };
 use duet_transport::{
-    CertificateAuthority, Identity, Validity,
+    Calendar, CertificateAuthority, Connector, Identity, Udp, Validity,
     enrolment::{Dialer, Purpose, Token},
 };
+use nix::sys::stat::{Mode, umask};
 
 pub use self::args::Setup;
 use self::{
@@ -37,13 +40,12 @@ use self::{
 };
 use crate::{
     config::Resolved,
-    daemon,
+    daemon, data_dir,
     signer::{address_of, hosts_of},
 };
 
 const PORT: u16 = 7400;
 const FOUNDER: NodeId = NodeId(1);
-const AUTHORITY_DAYS: u32 = 3650;
 
 impl Setup {
     /// Sets up this machine, and returns a summary for the operator.
@@ -52,6 +54,8 @@ impl Setup {
     /// The reason why it has stopped. The command can be repeated.
     pub fn run(&self) -> Result<String, Failure> {
         let (Setup::Init(Init { options, .. }) | Setup::Join(Join { options, .. })) = self;
+        // The daemon's user must pass the new folders. Private files and folders get their modes explicitly.
+        umask(Mode::S_IWGRP | Mode::S_IWOTH);
         let places = Places::find(options)?;
         let is_new = match self {
             Setup::Init(args) => init(args, &places)?,
@@ -59,7 +63,7 @@ impl Setup {
         };
 
         let (_, config) = places.read_config()?.ok_or_else(|| failed("the configuration has vanished"))?;
-        let mut lines = describe(&config, &places, is_new);
+        let mut lines = describe(&config, &places, is_new)?;
         lines.extend(admin::set_up(&config, &places)?);
         if matches!(self, Setup::Init(_)) && is_new {
             lines.extend(start::schedule_snapshots(&config, &places, options.no_start)?);
@@ -86,7 +90,9 @@ fn init(args: &Init, places: &Places) -> Result<bool, Failure> {
         return check_unchanged(&args.options, &config, places).map(|()| false);
     }
 
-    let mut draft = Draft::new(&args.options, places, None)?;
+    // The time of a new cluster begins at this clock.
+    pki::check_clock()?;
+    let mut draft = Draft::new(&args.options, places, None, false)?;
     draft.check_machine(places, pending.exists())?;
     let authority = authority_for(args)?;
     if !pending.exists() {
@@ -101,7 +107,7 @@ fn init(args: &Init, places: &Places) -> Result<bool, Failure> {
     let certificate = authority.certify(
         key.key.certificate(),
         &identity,
-        Validity::seconds(lifetime_s),
+        Validity::seconds(lifetime_s, Calendar::default().now().likely),
         &hosts_of(&address, &draft.aliases),
     );
     let certified = Certified {
@@ -126,6 +132,12 @@ fn join(args: &Join, places: &Places) -> Result<bool, Failure> {
     let pending = PendingKey::path(&places.pki(), &token);
     let existing = places.read_config()?;
 
+    // The store of a copy or of a refused node is of no further use, so this machine becomes a new node.
+    let earlier = existing.as_ref().map(|(_, config)| config);
+    let earlier = earlier.filter(|config| invitation::trusts(&config.tls.ca, token.authority));
+    let is_copy = earlier.map_or(Ok(false), is_copy)?;
+    let disowned = earlier.filter(|config| is_copy || data_dir::is_refused(&config.data_dir));
+
     match &existing {
         Some((_, config)) if !invitation::trusts(&config.tls.ca, token.authority) => {
             return Err(failed(format!(
@@ -134,8 +146,9 @@ fn join(args: &Join, places: &Places) -> Result<bool, Failure> {
                 places.all(config)
             )));
         }
+        Some(_) if disowned.is_some() => {}
         Some((_, config))
-            if daemon::has_store(&config.data_dir) && !pending.exists() && replaces != Some(config.node) =>
+            if data_dir::has_store(&config.data_dir) && !pending.exists() && replaces != Some(config.node) =>
         {
             check_unchanged(&args.options, config, places)?;
             return check_member(&token, config).map(|()| false);
@@ -144,8 +157,9 @@ fn join(args: &Join, places: &Places) -> Result<bool, Failure> {
         _ => {}
     }
 
-    let mut draft = Draft::new(&args.options, places, existing.as_ref())?;
-    draft.check_machine(places, pending.exists())?;
+    let mut draft = Draft::new(&args.options, places, existing.as_ref(), is_copy)?;
+    let disowned = disowned.filter(|config| config.data_dir == draft.resolved.data_dir).map(|config| config.node);
+    draft.check_machine(places, pending.exists() || disowned.is_some())?;
     places.create_folders(&draft.resolved)?;
 
     let key = PendingKey::open(pending)?;
@@ -153,7 +167,7 @@ fn join(args: &Join, places: &Places) -> Result<bool, Failure> {
         host: draft.host.clone(),
         port: draft.port,
         aliases: draft.aliases.clone(),
-        was: existing.map(|(_, config)| config.node),
+        was: existing.as_ref().map(|(_, config)| config.node).filter(|_| !is_copy && disowned.is_none()),
     };
     let (tls, certified) = block_on(async {
         let _port = Dialer::udp().listen(draft.resolved.listen, &key.key)?;
@@ -161,7 +175,26 @@ fn join(args: &Join, places: &Places) -> Result<bool, Failure> {
     })?;
 
     draft.complete(places, tls.identity(), &certified)?;
+    if is_copy && certified.authority_key.is_none() {
+        places.erase_authority_key()?;
+    }
+    if let Some(node) = disowned {
+        let data_dir = &draft.resolved.data_dir;
+        let folder = data_dir::set_aside(data_dir, node).map_err(about(data_dir))?;
+        say(format!("The data of node {node} is now in {}; delete it when you no longer need it.", folder.display()));
+    }
     places.install(&draft, &certified, key).map(|()| true)
+}
+
+/// Returns whether the node of a configuration runs on another machine.
+fn is_copy(config: &Resolved) -> Result<bool, Failure> {
+    let runs_here = UdpSocket::bind(config.listen).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
+    match daemon::certificates(config, Calendar::default()) {
+        Ok(tls) if !runs_here => block_on(async {
+            Ok(Connector::new(tls, Arc::new(Udp)).connect(&config.advertise, Some(config.node)).await.is_ok())
+        }),
+        _ => Ok(false),
+    }
 }
 
 /// Refuses the machine of a removed node, which would otherwise count as set up.
@@ -169,7 +202,7 @@ fn check_member(token: &Token, config: &Resolved) -> Result<(), Failure> {
     if !config.renewal.is_on {
         return Ok(());
     }
-    let tls = daemon::certificates(config).map_err(failed)?;
+    let tls = daemon::certificates(config, Calendar::default()).map_err(failed)?;
     block_on(async {
         let Some(why) = invitation::refusal(token, &tls).await else { return Ok(()) };
         Err(failed(format!(
@@ -191,15 +224,15 @@ fn authority_for(args: &Init) -> Result<CertificateAuthority, Failure> {
         return pki::authority(dir);
     }
     let cluster = args.cluster.clone().map_or_else(|| ClusterName::new("duet"), Ok).map_err(failed)?;
-    CertificateAuthority::generate(&cluster, Validity::days(AUTHORITY_DAYS)).map_err(failed)
+    CertificateAuthority::generate(&cluster, Validity::ALWAYS).map_err(failed)
 }
 
 fn check_unchanged(options: &Options, config: &Resolved, places: &Places) -> Result<(), Failure> {
-    daemon::directory(config).map_err(failed)?;
+    data_dir::check(config).map_err(failed)?;
     draft::check_options(options, config, places)
 }
 
-fn describe(config: &Resolved, places: &Places, is_new: bool) -> Vec<String> {
+fn describe(config: &Resolved, places: &Places, is_new: bool) -> Result<Vec<String>, Failure> {
     let Resolved { node, cluster, advertise, .. } = config;
     let when = if is_new { "now" } else { "already" };
     let mut lines = vec![
@@ -211,9 +244,9 @@ fn describe(config: &Resolved, places: &Places, is_new: bool) -> Vec<String> {
         lines.push(format!("  signing key    {}; its owner can create any certificate", key.display()));
     }
     if let Some(url) = config.api_url().filter(|url| url.starts_with("https:")) {
-        lines.push(format!("  HTTP API       {url}; clients trust {}", config.tls.ca.display()));
+        lines.push(format!("  HTTP API       {url}; clients trust {}", places.publish_authority(config)?.display()));
     }
-    lines
+    Ok(lines)
 }
 
 fn failed(why: impl Display) -> Failure {

@@ -15,7 +15,10 @@ use duet_command::{
 };
 use duet_proto::enrolment::Certified;
 use duet_store::rocks::{RocksOptions, RocksStore};
-use duet_transport::enrolment::{Access, replace_file};
+use duet_transport::{
+    Calendar,
+    enrolment::{Access, authorities, replace_file},
+};
 
 use super::{args::Options, draft::Draft, failed};
 use crate::{
@@ -25,6 +28,8 @@ use crate::{
 
 /// The folder of the configuration that the systemd unit reads.
 const SYSTEM_FOLDER: &str = "/etc/duet";
+/// A copy of the authorities for all users, who cannot enter that folder.
+const PUBLIC_AUTHORITY: &str = "/etc/duet-ca.pem";
 
 /// The places of one node. No other command sets it up while this value exists.
 pub(super) struct Places {
@@ -121,6 +126,24 @@ impl Places {
         }
         replace_file(&path, draft.text().as_bytes(), Access::PUBLIC).map_err(about(&path))?;
         key.finish()
+    }
+
+    /// Returns a file with the authorities that the users of this machine can read.
+    pub(super) fn publish_authority(&self, config: &Resolved) -> Result<PathBuf, Failure> {
+        if self.owner.is_none() {
+            return Ok(config.tls.ca.clone());
+        }
+        // The operator's file may contain a key, too.
+        let tls = daemon::certificates(config, Calendar::default()).map_err(failed)?;
+        let path = Path::new(PUBLIC_AUTHORITY);
+        replace_file(path, authorities(&tls).as_bytes(), Access::PUBLIC).map_err(about(path))?;
+        Ok(path.into())
+    }
+
+    /// Erases the authority's key that a clone has got with its disk.
+    pub(super) fn erase_authority_key(&self) -> Result<(), Failure> {
+        let path = self.pki().join("ca.key");
+        if path.exists() { fs::remove_file(&path).map_err(about(&path)) } else { Ok(()) }
     }
 
     /// Writes a file that belongs to the daemon.

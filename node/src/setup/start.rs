@@ -19,6 +19,7 @@ use crate::{config::Resolved, daemon::STATE_DIRECTORY, probe::probe};
 /// The time for a started node to reach a majority.
 const START_TIME: Duration = Duration::from_secs(60);
 const DROP_INS: &str = "/etc/systemd/system/duetd.service.d";
+const DATA_DROP_IN: &str = "data-dir.conf";
 const SNAPSHOT_TIMER: &str = "duet-snapshot.timer";
 const SNAPSHOT_DROP_INS: &str = "/etc/systemd/system/duet-snapshot.service.d";
 const SNAPSHOT_KEY: &str = "/etc/duet/snapshot.key";
@@ -39,7 +40,9 @@ pub(super) fn start(config: &Resolved, places: &Places, only_advise: bool) -> Re
     }
     // The unit of a node that has lost its disk has failed.
     systemctl(&["reset-failed", "duetd"]).ok();
-    systemctl(&["enable", "--now", "duetd"])?;
+    // systemd reports no error if it skips a unit.
+    let started = systemctl(&["enable", "--now", "duetd"]).and_then(|()| systemctl(&["is-active", "duetd"]));
+    started.map_err(|_| failed("the node is set up, but its unit has not started; see: journalctl -u duetd"))?;
 
     let deadline = Instant::now() + START_TIME;
     while config.http.is_some()
@@ -56,11 +59,17 @@ pub(super) fn start(config: &Resolved, places: &Places, only_advise: bool) -> Re
 /// Lets the unit write to a data directory outside its own.
 fn allow_data_dir(data_dir: &Path) -> Result<(), Failure> {
     if data_dir.starts_with(STATE_DIRECTORY) {
-        return Ok(());
+        // An earlier node of this machine may have had another directory.
+        return match fs::remove_file(Path::new(DROP_INS).join(DATA_DROP_IN)) {
+            Ok(()) => systemctl(&["daemon-reload"]),
+            Err(_) => Ok(()),
+        };
     }
+
+    // Without the minus, systemd would skip the unit silently while the directory is missing. duetd fails, and says why.
     let escaped = in_unit(data_dir).replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-    let text = format!("[Unit]\nRequiresMountsFor=\"{escaped}\"\n\n[Service]\nReadWritePaths=\"{escaped}\"\n");
-    write_drop_in(DROP_INS, "data-dir.conf", &text)
+    let text = format!("[Unit]\nRequiresMountsFor=\"{escaped}\"\n\n[Service]\nReadWritePaths=\"-{escaped}\"\n");
+    write_drop_in(DROP_INS, DATA_DROP_IN, &text)
 }
 
 /// Lets the timer save snapshots of the cluster with the certificate of this node, which the node renews. Returns a line for the
@@ -89,7 +98,7 @@ pub(super) fn schedule_snapshots(
     Ok(Some("  snapshots      every six hours, in /var/lib/duet-snapshots; copy them to another machine".into()))
 }
 
-fn has_unit(places: &Places, name: &str) -> bool {
+pub(super) fn has_unit(places: &Places, name: &str) -> bool {
     places.owner.is_some() && Path::new("/run/systemd/system").exists() && systemctl(&["cat", name]).is_ok()
 }
 

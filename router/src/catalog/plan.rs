@@ -5,6 +5,7 @@
 //! or remove a node also compare and rewrite `i/next`, so that they exclude each other. Otherwise a
 //! node could be removed while it gets a replica.
 
+pub(crate) mod advice;
 pub(crate) mod enrolment;
 pub(crate) mod level;
 mod members;

@@ -19,9 +19,8 @@
 //!                 ──► another node:    registers the disk in the catalog: Join, or Never if the id has another disk
 //! ```
 //!
-//! A node that was removed while it was away no longer receives the catalog, and would continue to
-//! accept writes. So a node that hears no leader asks in the same way whether it still belongs to
-//! the cluster.
+//! A node that was removed while it was away no longer receives the catalog. The transport refuses its next connection. A node
+//! whose connections have lasted asks in the same way whether it still belongs to the cluster, while it hears no leader.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -260,7 +259,7 @@ fn admit(cluster: &Cluster, founders: &Founders, from: NodeId, start: Started) -
         // A founder registers itself once it has the catalog. If it is registered and blank, its
         // disk is an old copy.
         (Registration::Unknown, Some(disk)) if *disk == start.disk => Ok(Message::Found(founders.clone())),
-        (_, Some(_)) => Ok(Message::Never(start, plan::another_disk(from))),
+        (_, Some(_)) => Ok(Message::Never(start, plan::another_disk(&view, from))),
         (Registration::Done, None) => {
             identity::current(cluster).founding.map(|founding| Message::Join(start, founding)).ok_or(None)
         }

@@ -57,5 +57,7 @@ pub(super) fn current(cluster: &Cluster) -> ClusterIdentity {
         disks.extend(disk.map(|disk| (*node, disk)));
     }
     let founded_ms = view.secret.as_ref().map_or(0, |secret| secret.stamp.hlc.millis());
-    ClusterIdentity { founding, disks, founded_ms }
+    let boots = view.nodes.iter().map(|(node, entry)| (*node, entry.record.boot)).collect();
+    let removed = view.nodes.keys().copied().filter(|node| !view.is_active(*node)).collect();
+    ClusterIdentity { founding, disks, boots, removed, founded_ms }
 }

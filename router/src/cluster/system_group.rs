@@ -87,6 +87,8 @@ pub(crate) async fn register(cluster: &Cluster, founders: &Founders) -> Error {
         }
         sleep(SOON).await;
     }
+    // Peers refuse a registered node whose greeting lacks them, so the transport must have this view first.
+    identity::publish(cluster);
     cluster.registration.set_registered();
     tracing::info!(node = %me, boot = %start.boot, "registered this start in the catalog");
     std::future::pending().await

@@ -17,7 +17,7 @@
 //! | situation | the shared time |
 //! | --- | --- |
 //! | a node starts, and a peer knows the shared time | is taken over |
-//! | all nodes start | is the wall clock of most nodes, but never earlier than what most disks have reached |
+//! | all nodes start | is the wall clock of most nodes less their [lag](SharedTime::note_lag), but never earlier than what most disks have reached |
 //! | the wall clocks of most nodes say something else | follows them, 5 % faster or slower than the steady clock |
 //! | a machine was suspended: most peers have another shared time | is taken over |
 //! | a node starts, and most nodes are silent | continues from the last time on its disk, so it is never ahead |
@@ -28,7 +28,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duet_proto::{ClockFault, NodeId};
+use duet_proto::{ClockFault, NodeId, Present};
 use serde::{Deserialize, Serialize};
 
 /// After this time, an answer says nothing about the peer's present clocks.
@@ -51,6 +51,9 @@ pub struct Reading {
     pub time_ms: Option<u64>,
     /// The latest time that its disk had when it started.
     pub reached_ms: u64,
+    /// The [lag](SharedTime::note_lag) of a node that does not know the shared time. It travels beside the other fields.
+    #[serde(skip)]
+    pub lag_ms: u64,
 }
 
 /// Whether a node knows the shared time.
@@ -84,6 +87,7 @@ struct Sample {
     wall: i64,
     time: Option<i64>,
     reached_ms: u64,
+    lag_ms: u64,
 }
 
 /// An interval of offsets.
@@ -109,10 +113,13 @@ pub struct SharedTime {
     /// The difference to other nodes, if no majority decides who is right.
     dispute: Option<ClockFault>,
     reached_ms: u64,
+    lag_ms: u64,
     /// An offset that the shared time has reached for certain, by the disk.
     floor: Option<i64>,
     /// The offsets on which the wall clocks of most nodes agree.
     agreed: Option<Interval>,
+    /// The same at the last time that they agreed.
+    last_agreed: Option<Interval>,
     peers: BTreeMap<NodeId, Peer>,
     /// When each peer's first slow answer arrived, while this node did not know the time.
     slow_since_ms: BTreeMap<NodeId, u64>,
@@ -166,8 +173,10 @@ impl SharedTime {
             waited: false,
             dispute: None,
             reached_ms: 0,
+            lag_ms: 0,
             floor: None,
             agreed: None,
+            last_agreed: None,
             peers: BTreeMap::new(),
             slow_since_ms: BTreeMap::new(),
             follows_jumps: false,
@@ -196,6 +205,50 @@ impl SharedTime {
     pub fn note_reached(&mut self, time_ms: u64) {
         self.reached_ms = self.reached_ms.max(time_ms);
         self.note_passed(time_ms);
+    }
+
+    /// Notes how far the shared time is behind this node's wall clock, as the node knows from before its start.
+    ///
+    /// A server boots with a clock that is three days behind, and NTP corrects the clock. The shared time catches up slowly, and
+    /// a value gets a TTL of one day meanwhile. If the time began at the wall clocks after a restart, that value would end at once.
+    pub fn note_lag(&mut self, lag_ms: u64) {
+        self.lag_ms = lag_ms;
+    }
+
+    /// Begins the time of a node that is its whole cluster, by the same rules as when all nodes start.
+    pub fn begin_alone(&mut self, wall_ms: u64, steady_ms: u64) {
+        self.known = false;
+        self.compare(wall_ms, steady_ms);
+    }
+
+    /// Returns how far the wall clocks of most nodes are ahead of the shared time, if they agree.
+    pub fn behind_ms(&mut self, wall_ms: u64, steady_ms: u64) -> Option<i64> {
+        self.now_ms(wall_ms, steady_ms);
+        Some(self.goal_of(offset(wall_ms, steady_ms)).filter(|_| self.known)?.saturating_sub(self.ahead))
+    }
+
+    /// Returns the date for certificates. Other programs check these by real clocks, so it follows the wall clocks of most nodes
+    /// at once.
+    pub fn present(&mut self, wall_ms: u64, steady_ms: u64) -> Present {
+        let time_ms = self.now_ms(wall_ms, steady_ms);
+        let Some(agreed) = self.last_agreed else {
+            // A node that starts alone is behind by its downtime, which only its wall clock knows.
+            let (earlier_ms, later_ms) = (time_ms.min(wall_ms), time_ms.max(wall_ms));
+            return if self.known {
+                Present::between(time_ms, wall_ms)
+            } else {
+                Present::between(later_ms, earlier_ms)
+            };
+        };
+
+        let is_among = agreed.distance(offset(wall_ms, steady_ms)) <= self.drift_ms / 2;
+        let agreed_ms = if is_among { wall_ms } else { steady_ms.saturating_add_signed(agreed.middle()) };
+        match self.agreed {
+            _ if !Present::is_set(agreed_ms) => Present::between(wall_ms, time_ms),
+            Some(_) => Present::at(agreed_ms),
+            // All clocks may have been so far ahead that the nodes refuse each other. Each node must notice the correction alone.
+            None => Present::between(agreed_ms, wall_ms),
+        }
     }
 
     /// Notes a time that has passed. Until the node knows the shared time, it continues from the latest such one.
@@ -255,7 +308,8 @@ impl SharedTime {
     /// Returns what this node tells a peer.
     pub fn reading(&mut self, wall_ms: u64, steady_ms: u64) -> Reading {
         let time_ms = self.now_ms(wall_ms, steady_ms);
-        Reading { wall_ms, time_ms: self.known.then_some(time_ms), reached_ms: self.reached_ms }
+        let lag_ms = if self.known { 0 } else { self.lag_ms };
+        Reading { wall_ms, time_ms: self.known.then_some(time_ms), reached_ms: self.reached_ms, lag_ms }
     }
 
     /// Notes the answer of a peer to a question that was sent at `asked_ms`.
@@ -275,6 +329,7 @@ impl SharedTime {
             wall: offset(reading.wall_ms, written_ms),
             time: reading.time_ms.map(|time_ms| offset(time_ms, written_ms)),
             reached_ms: reading.reached_ms,
+            lag_ms: reading.lag_ms,
         };
         // A busy machine answers late. An earlier answer is then more exact, if no clock has jumped.
         if let Peer::Heard(before) = *peer
@@ -326,6 +381,7 @@ impl SharedTime {
         let walls = if self.known { walls_of(&heard) } else { walls_of(&self.samples(steady_ms, ANSWERS_MS)) };
         let (agree, common) = most_common(&walls, wall);
         self.agreed = (agree >= majority).then_some(common);
+        self.last_agreed = self.agreed.or(self.last_agreed);
 
         let times = heard.iter().filter_map(|sample| Some(around(sample.time?, sample.error_ms)));
         let times: Vec<Interval> = times.collect();
@@ -384,7 +440,15 @@ impl SharedTime {
         reached.sort_unstable_by(|a, b| b.cmp(a));
         // All clocks may have been ahead before. New stamps must follow those of that time.
         let reached = reached.get(majority - 1).map_or(i64::MIN, |reached_ms| offset(*reached_ms, steady_ms));
-        self.ahead = self.goal_of(wall).unwrap_or(wall).max(reached);
+
+        // A lag is relative to one wall clock, so it counts only if that clock agrees with the others.
+        let lags =
+            heard.iter().map(|sample| (sample.wall, sample.error_ms, sample.lag_ms)).chain([(wall, 0, self.lag_ms)]);
+        let agrees =
+            |wall, error_ms| self.agreed.is_some_and(|all| all.distance(wall) <= self.drift_ms / 2 + error_ms);
+        let lag_ms = lags.filter(|(wall, error_ms, _)| agrees(*wall, *error_ms)).map(|(_, _, lag_ms)| lag_ms).max();
+
+        self.ahead = self.goal_of(wall).unwrap_or(wall).saturating_sub_unsigned(lag_ms.unwrap_or(0)).max(reached);
         self.known = true;
         self.dispute = None;
     }
@@ -625,6 +689,58 @@ mod tests {
             cluster.pass(2);
             assert_eq!((cluster.standing(2), cluster.ahead(2)), (Standing::Confirmed, 0));
         }
+    }
+
+    #[test]
+    fn a_restart_of_all_nodes_keeps_the_lag_that_any_of_them_knows() {
+        let mut cluster = Cluster::start(&[-HOUR_MS; 3]);
+        cluster.pass(2);
+        cluster.nodes.iter_mut().for_each(|node| node.wrong_ms = 0);
+        cluster.pass(2);
+        let (wall_ms, steady_ms) = cluster.clocks(0);
+        let lag_ms = cluster.nodes[0].time.behind_ms(wall_ms, steady_ms).unwrap();
+        let before = cluster.ahead(0);
+        assert!(lag_ms > HOUR_MS - 1000);
+
+        // Node 2 has a wrong clock, so its lag says nothing.
+        cluster.nodes[2].wrong_ms = 50 * HOUR_MS;
+        (0..3).for_each(|id| cluster.restart(id));
+        cluster.nodes[1].time.note_lag(lag_ms.cast_unsigned());
+        cluster.nodes[2].time.note_lag(51 * HOUR_MS.cast_unsigned());
+        cluster.now_ms += 600_000;
+        cluster.pass(2);
+        for id in 0..3 {
+            assert!((cluster.ahead(id) - before).abs() < 500, "node {id} is {} ms ahead", cluster.ahead(id));
+        }
+    }
+
+    #[test]
+    fn the_date_for_certificates_is_that_of_most_clocks_and_widens_without_them() {
+        let mut cluster = Cluster::start(&[0, 0, 0]);
+        cluster.pass(2);
+        let hours_ahead = |cluster: &mut Cluster| {
+            let (wall_ms, steady_ms) = cluster.clocks(0);
+            let Present { earliest, likely, latest } = cluster.nodes[0].time.present(wall_ms, steady_ms);
+            let now = ((START_MS + cluster.now_ms) / 1000).cast_signed();
+            [earliest, likely, latest].map(|time| (time - now + 1800).div_euclid(3600))
+        };
+
+        cluster.nodes[0].wrong_ms = 9 * HOUR_MS;
+        assert_eq!(hours_ahead(&mut cluster), [0; 3]);
+        cluster.nodes[1].wrong_ms = 9 * HOUR_MS;
+        cluster.pass(1);
+        assert_eq!(hours_ahead(&mut cluster), [9; 3]);
+
+        // The nodes lose their connections, and the clock is corrected.
+        (1..3).for_each(|id| cluster.nodes[id].up = false);
+        cluster.nodes[0].wrong_ms = 0;
+        cluster.pass(40);
+        assert_eq!(hours_ahead(&mut cluster), [0, 9, 9]);
+
+        // The machine boots in 1970.
+        cluster.restart(0);
+        cluster.nodes[0].wrong_ms = -START_MS.cast_signed();
+        assert_eq!(hours_ahead(&mut cluster), [0; 3]);
     }
 
     #[test]

@@ -24,13 +24,16 @@ use super::{
     with_certificate,
 };
 use crate::{
-    Limits, Network, PrivateKey, Refusal, Revoked, Tls, TlsError, config, tls,
+    Calendar, Limits, Network, PrivateKey, Refusal, Revoked, Tls, TlsError, config, tls,
     wire::{FrameReader, write_frame},
     x509::Facts,
 };
 
 /// The time after which the next node is tried as well.
 const STAGGER: Duration = Duration::from_millis(50);
+
+/// The time for the lookup of a name. The system's resolver asks its second server after 5 s.
+const LOOKUP_TIME: Duration = Duration::from_secs(7);
 
 /// The reason why an applicant has got no certificate.
 #[derive(Debug, thiserror::Error)]
@@ -56,6 +59,8 @@ pub struct Dialer {
     pub network: Arc<dyn Network>,
     /// The seed for connection ids, in a simulation.
     pub seed: Option<u64>,
+    /// The date by which a newcomer checks its signer. An applicant with a certificate uses the date of that.
+    pub calendar: Calendar,
 }
 
 /// The port of a new node before the node runs. It shows a signer that packets arrive there, until it is dropped.
@@ -68,7 +73,7 @@ impl Dialer {
     /// Returns a dialer for the real network.
     #[must_use]
     pub fn udp() -> Dialer {
-        Dialer { network: Arc::new(crate::Udp), seed: None }
+        Dialer { network: Arc::new(crate::Udp), seed: None, calendar: Calendar::default() }
     }
 
     /// Uses an invitation, for a node if there is a machine. Returns the checked certificate, and the whole answer.
@@ -81,13 +86,20 @@ impl Dialer {
         key: &PrivateKey,
         machine: Option<Machine>,
     ) -> Result<(Tls, Certified), EnrolError> {
-        let client = Credentials::from(key).client(Trust::Authorities(vec![token.authority]))?;
+        let client =
+            Credentials::from(key).client(Trust::Authorities(vec![token.authority], self.calendar.clone()))?;
         let application = match machine {
             Some(machine) => Application::Node(token.secret.clone(), machine),
             None => Application::Client(token.secret.clone()),
         };
         let answer = self.apply(&client, &token.signers, &application, &Revoked::default()).await?;
-        let tls = Tls::from_pem(answer.authorities.as_bytes(), answer.certificate.as_bytes(), key.pem().as_bytes())?;
+        let Certified { authorities, certificate, .. } = &answer;
+        let tls = Tls::from_pem_by(
+            self.calendar.clone(),
+            authorities.as_bytes(),
+            certificate.as_bytes(),
+            key.pem().as_bytes(),
+        )?;
         Ok((tls, answer))
     }
 
@@ -96,7 +108,8 @@ impl Dialer {
     /// # Errors
     /// [`EnrolError`].
     pub async fn renew(&self, tls: &Tls, nodes: &[String]) -> Result<Tls, EnrolError> {
-        let trust = Trust::Authorities(tls.inner.authorities.facts.iter().map(Facts::key).collect());
+        let trust =
+            Trust::Authorities(tls.inner.authorities.facts.iter().map(Facts::key).collect(), tls.calendar().clone());
         let answer =
             self.apply(&Credentials::from(tls).client(trust)?, nodes, &Application::Renew, tls.revoked()).await?;
         Ok(with_certificate(tls, &answer.certificate)?)
@@ -161,24 +174,27 @@ impl Dialer {
 
     /// Returns the first connection to any address of a name.
     pub(super) async fn connect(&self, client: &ClientConfig, address: &str) -> Result<Connection, String> {
-        let port = address.rsplit(':').next().unwrap_or_default();
-        let mut why = "the name cannot be resolved in time".to_owned();
-        let connect = async {
-            let resolved = self.network.resolve(address).await.inspect_err(|error| why = error.to_string()).ok()?;
-            let mut attempts = JoinSet::new();
-            for to in resolved {
-                let any = if to.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-                let endpoint = self.endpoint(SocketAddr::new(any, 0), None);
-                match endpoint
-                    .and_then(|from| from.connect_with(client.clone(), to, "duet").map_err(io::Error::other))
-                {
-                    Ok(connecting) => drop(attempts.spawn(connecting)),
-                    Err(error) => why = error.to_string(),
-                }
+        // A slow lookup must leave the handshake its whole time.
+        let patience = Limits::default().handshake;
+        let resolved = timeout(LOOKUP_TIME, self.network.resolve(address)).await;
+        let resolved =
+            resolved.map_err(|_| "the name cannot be resolved in time")?.map_err(|error| error.to_string())?;
+
+        let mut why = "the name has no IP address".to_owned();
+        let mut attempts = JoinSet::new();
+        for to in resolved {
+            let any = if to.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+            let endpoint = self.endpoint(SocketAddr::new(any, 0), None);
+            match endpoint.and_then(|from| from.connect_with(client.clone(), to, "duet").map_err(io::Error::other)) {
+                Ok(connecting) => drop(attempts.spawn(connecting)),
+                Err(error) => why = error.to_string(),
             }
-            if !attempts.is_empty() {
-                why = format!("no answer on UDP port {port}");
-            }
+        }
+        if !attempts.is_empty() {
+            why = format!("no answer on UDP port {}", address.rsplit(':').next().unwrap_or_default());
+        }
+
+        let first = async {
             loop {
                 match attempts.join_next().await?.ok()? {
                     Ok(connection) => return Some(connection),
@@ -186,7 +202,7 @@ impl Dialer {
                 }
             }
         };
-        timeout(Limits::default().handshake, connect).await.ok().flatten().ok_or(why)
+        timeout(patience, first).await.ok().flatten().ok_or(why)
     }
 
     fn endpoint(&self, address: SocketAddr, server: Option<quinn::ServerConfig>) -> io::Result<quinn::Endpoint> {

@@ -17,7 +17,7 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 
 use super::ANSWER_BYTES;
-use crate::{Limits, Part, PrivateKey, Tls, TlsError, chain::verify_server, tls::invalid, x509::Facts};
+use crate::{Calendar, Limits, Part, PrivateKey, Tls, TlsError, chain::verify_server, tls::invalid, x509::Facts};
 
 const ALPN: &[u8] = b"duet-enrol/1";
 /// The beginning of the first connection id. A server must choose its configuration before it can read the ALPN.
@@ -52,7 +52,7 @@ impl From<&Tls> for Credentials {
 #[derive(Debug)]
 pub(super) enum Trust {
     /// Those with a valid certificate of an authority that has one of these keys.
-    Authorities(Vec<Fingerprint>),
+    Authorities(Vec<Fingerprint>, Calendar),
     /// The one with this key.
     Key(Fingerprint),
 }
@@ -169,18 +169,18 @@ impl ServerCertVerifier for Pinned {
         others: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
-        now: UnixTime,
+        _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let key_of = |certificate| Facts::read(certificate).ok().map(|facts| facts.key());
         match &self.trust {
             Trust::Key(key) if key_of(own) == Some(*key) => {}
             Trust::Key(_) => return Err(CertificateError::UnknownIssuer.into()),
-            Trust::Authorities(keys) => {
+            Trust::Authorities(keys, calendar) => {
                 let root = others.iter().filter(|other| key_of(other).is_some_and(|key| keys.contains(&key)));
                 let mut roots = RootCertStore::empty();
                 roots.add_parsable_certificates(root.cloned());
                 // A signer has its certificate from the root itself.
-                verify_server(own, &[], &roots, &self.signatures.0, now)?;
+                verify_server(own, &[], &roots, &self.signatures.0, calendar.time_for(own))?;
             }
         }
         Ok(ServerCertVerified::assertion())

@@ -18,7 +18,7 @@ mod renewal;
 mod signer;
 mod token;
 
-use duet_proto::enrolment::Fingerprint;
+use duet_proto::{Present, enrolment::Fingerprint};
 use rustls_pki_types::CertificateDer;
 
 pub use self::{
@@ -29,7 +29,7 @@ pub use self::{
     token::{InvalidToken, Purpose, Token},
 };
 pub(crate) use self::{handshake::is_enrolment, signer::Reception};
-use crate::{Identity, Part, Tls, TlsError, pki::unix_now, source::Source, x509::Facts};
+use crate::{Identity, Part, Tls, TlsError, source::Source, x509::Facts};
 
 /// The largest request, and the largest answer.
 const APPLICATION_BYTES: usize = 8 << 10;
@@ -91,6 +91,13 @@ impl Presented {
         &self.facts.hosts
     }
 
+    /// Returns whether it names a host, in any spelling.
+    #[must_use]
+    pub fn is_for(&self, host: &str) -> bool {
+        let host = host.parse::<std::net::IpAddr>().map_or_else(|_| host.to_owned(), |ip| ip.to_string());
+        self.hosts().iter().any(|named| named.eq_ignore_ascii_case(&host))
+    }
+
     /// Returns whether it comes from an invitation or a renewal.
     #[must_use]
     pub fn is_renewable(&self) -> bool {
@@ -99,13 +106,14 @@ impl Presented {
 
     /// Returns the seconds until its expiry.
     #[must_use]
-    pub fn left_s(&self) -> i64 {
-        self.facts.until - unix_now()
+    pub fn left_s(&self, now: Present) -> i64 {
+        self.facts.until - now.likely
     }
 
-    /// Returns whether half of its validity period has passed.
+    /// Returns whether half of its validity period has passed, or a clock that was ahead has issued it. Browsers would refuse
+    /// such a certificate, and it would last too long.
     #[must_use]
-    pub fn is_due(&self) -> bool {
-        2 * self.left_s() <= self.facts.until - self.facts.from
+    pub fn is_due(&self, now: Present) -> bool {
+        2 * self.left_s(now) <= self.facts.until - self.facts.from || now.likely < self.facts.from
     }
 }

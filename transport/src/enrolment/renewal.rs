@@ -16,7 +16,8 @@ pub fn authorities(tls: &Tls) -> String {
 /// # Errors
 /// If they do not belong together, or the certificate has another identity.
 pub fn with_certificate(tls: &Tls, certificate: &str) -> Result<Tls, TlsError> {
-    let mut new = Tls::from_pem(authorities(tls).as_bytes(), certificate.as_bytes(), tls.inner.key.secret_der())?;
+    let key = tls.inner.key.secret_der();
+    let mut new = Tls::from_pem_by(tls.calendar().clone(), authorities(tls).as_bytes(), certificate.as_bytes(), key)?;
     if new.identity() != tls.identity() {
         return Err(TlsError::WrongClient {
             expected: tls.identity().to_string(),
@@ -48,7 +49,7 @@ mod tests {
     use duet_proto::Role;
 
     use super::*;
-    use crate::{CertificateAuthority, Identity, PrivateKey, Revoked, Validity};
+    use crate::{Calendar, CertificateAuthority, Identity, PrivateKey, Revoked, Validity};
 
     const LONG_AGO: Validity = Validity { from: 1_000_000_000, until: 1_000_000_060 };
 
@@ -70,11 +71,21 @@ mod tests {
     fn an_expired_certificate_gets_a_successor_with_its_identity_from_its_authority() {
         let key = PrivateKey::generate(None).unwrap();
         let old = Presented::of(&expired(&key));
-        assert!(old.is_due() && authority(1).has_issued(&old) && !authority(2).has_issued(&old));
+        assert!(
+            old.is_due(Calendar::default().now()) && authority(1).has_issued(&old) && !authority(2).has_issued(&old)
+        );
 
         let successor = |role| with_certificate(&expired(&key), &certificate(&key, role, Validity::days(1)));
-        assert!(!Presented::of(&successor(Role::Client).unwrap()).is_due());
+        assert!(!Presented::of(&successor(Role::Client).unwrap()).is_due(Calendar::default().now()));
         assert!(successor(Role::Admin).is_err());
+    }
+
+    #[test]
+    fn a_certificate_from_the_future_can_be_used_and_is_due() {
+        let key = PrivateKey::generate(None).unwrap();
+        let now = Calendar::default().now();
+        let ahead = certificate(&key, Role::Client, Validity::seconds(3600, now.likely + 50 * 86_400));
+        assert!(Presented::of(&with_certificate(&expired(&key), &ahead).unwrap()).is_due(now));
     }
 
     #[test]

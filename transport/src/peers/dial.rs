@@ -1,12 +1,12 @@
 //! Opens connections to peers and accepts theirs, with a greeting on both sides. One task for each
 //! peer keeps it connected.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duet_proto::{
     Build, DiskId, Level, NodeId, Process,
-    founding::{Founding, GreetingFields},
+    founding::{Founding, GreetingFields, KnownNodes},
     frame::{self, ALPN_PEER, PEER_VERSION},
 };
 use parking_lot::{Mutex, MutexGuard};
@@ -142,11 +142,15 @@ impl Peers {
     pub(crate) async fn admit(&self, connection: &Connection, node: NodeId) -> Result<(), Refusal> {
         let (mut send, receive) = connection.accept_bi().await.map_err(|_| Refusal::Interrupted)?;
         let hello = FrameReader::new(receive, PEER_GREETING).next().await?.ok_or(Refusal::Malformed)?;
+        if node == self.0.config.me {
+            return Err(self.0.answer_own_call(&hello));
+        }
+
         // A node whose build is too old gets an answer too, as it names the level that the cluster
         // needs.
         let checked = self.0.check(&hello, node).await;
-        if !matches!(checked, Ok(_) | Err(Refusal::Outdated)) || node == self.0.config.me {
-            return Err(checked.err().unwrap_or(Refusal::ClaimedId));
+        if !matches!(checked, Ok(_) | Err(Refusal::Outdated)) {
+            return checked.map(drop);
         }
         write_frame(&mut send, self.0.greeting()).await.map_err(|_| Refusal::Interrupted)?;
         send.finish().ok();
@@ -159,9 +163,53 @@ impl Peers {
             }
         }
     }
+
+    /// Returns whether an address leads to another process with the identity of this node. Silence is no such sign.
+    pub async fn finds_other_process(&self, address: &str) -> bool {
+        let inner = &self.0;
+        let call = async |to| {
+            let connection =
+                inner.config.endpoint.connect_with(inner.config.tls.client(), to, "duet").ok()?.await.ok()?;
+            let identity = tls::remote_identity(&connection, &Revoked::default()).ok()?;
+            if identity != *inner.config.tls.current().identity() {
+                return None;
+            }
+            let (mut send, _receive) = connection.open_bi().await.ok()?;
+            write_frame(&mut send, inner.greeting()).await.ok()?;
+            Refusal::of(&connection.closed().await)
+        };
+        let any = async {
+            for to in inner.resolver.resolve(address, None).await.unwrap_or_default() {
+                if call(to).await == Some(Refusal::ClaimedId) {
+                    return true;
+                }
+            }
+            false
+        };
+        timeout(DIAL_TIMEOUT, any).await == Ok(true)
+    }
+
+    /// Returns whether an address is one of this machine, so that no other machine can answer there.
+    pub async fn is_on_this_machine(&self, address: &str) -> bool {
+        let resolved = timeout(DIAL_TIMEOUT, self.0.resolver.resolve(address, None)).await;
+        let can_bind = |to: &SocketAddr| self.0.config.network.bind(SocketAddr::new(to.ip(), 0)).is_ok();
+        matches!(resolved, Ok(Ok(addresses)) if addresses.iter().any(can_bind))
+    }
 }
 
 impl Inner {
+    /// Returns the answer to a call with this node's own certificate. It comes from [`Peers::finds_other_process`].
+    fn answer_own_call(&self, greeting: &[u8]) -> Refusal {
+        let Ok((theirs, _, fields)) = frame::decode::<(Greeting, DiskGreeting, GreetingFields)>(greeting) else {
+            return Refusal::Malformed;
+        };
+        match self.check_founding(fields.founding.as_ref()) {
+            Err(refusal) => refusal,
+            Ok(()) if theirs.process == self.config.process => Refusal::Done,
+            Ok(()) => Refusal::ClaimedId,
+        }
+    }
+
     fn greeting(&self) -> Bytes {
         let PeersConfig { me: node, build, process, .. } = &self.config;
         let level = *self.level.borrow();
@@ -169,12 +217,17 @@ impl Inner {
             Greeting { version: PEER_VERSION, node: *node, build: build.clone(), level, process: *process };
         let Beginning { disk, opened, registered, .. } = self.start();
         let disk = DiskGreeting { disk, opened, registered, known: self.disks().positions() };
-        frame::encode(&(greeting, disk, self.greeting_fields()))
+
+        // This is read after `registered`, so it has all nodes that had started before the registration.
+        let generation = self.state().generation.number;
+        let known =
+            self.cluster.borrow().as_ref().map(|cluster| KnownNodes { generation, disks: cluster.disks.clone() });
+        frame::encode(&(greeting, disk, GreetingFields { known, ..self.greeting_fields() }))
     }
 
     /// Checks the greeting of a peer whose certificate names `node`.
     async fn check(&self, greeting: &[u8], node: NodeId) -> Result<Introduction, Refusal> {
-        let (theirs, disk, GreetingFields { founding, .. }): (Greeting, DiskGreeting, _) =
+        let (theirs, disk, GreetingFields { founding, known, .. }): (Greeting, DiskGreeting, _) =
             frame::decode(greeting).map_err(|_| Refusal::Malformed)?;
         if theirs.version != PEER_VERSION {
             return Err(Refusal::Version);
@@ -184,7 +237,7 @@ impl Inner {
         }
         // This comes first, because each later refusal can end a node.
         self.check_founding(founding.as_ref())?;
-        if self.state().generation.is_lost(node) {
+        if self.has_left(node) {
             return Err(Refusal::Lost);
         }
         let ours = &self.config.build;
@@ -204,7 +257,39 @@ impl Inner {
         }
         self.check_process(node, theirs.process).await?;
         let start = self.check_disk(node, theirs.process, disk)?;
+        if let Some(refusal) = known.and_then(|known| self.divergence(node, &start, &known)) {
+            if self.state().refused.insert(node, refusal) != Some(refusal) {
+                tracing::error!(peer = %node, "the catalog of a node lacks this node, so the node is refused");
+            }
+            return Err(refusal);
+        }
         Ok(Introduction { start, founding })
+    }
+
+    /// Returns the refusal of a peer that has continued from a time before this node joined.
+    ///
+    /// Node 1 founds a cluster, and nodes 2 and 3 join. All stop, and node 1 returns to a copy of its disk from its time alone.
+    /// It is its own majority there, so it registers each new start, and the boots reveal nothing.
+    fn divergence(&self, node: NodeId, start: &Beginning, known: &KnownNodes) -> Option<Refusal> {
+        let me = self.config.me;
+        let own = self.start();
+        let generation = self.state().generation.number;
+        let cluster = self.cluster.borrow().clone()?;
+        let lacks_this_node = cluster.disks.get(&me) == Some(&own.disk) && known.disks.get(&me) != Some(&own.disk);
+        if !lacks_this_node || known.generation != generation {
+            return None;
+        }
+
+        // A peer that only lags has registered its start before this node joined, so this node's catalog has that start.
+        let is_later_start = cluster.boots.get(&node).is_none_or(|boot| *boot < start.process.boot)
+            || self.is_superseded.get().is_some_and(|is_superseded| is_superseded(node, start.disk, start.process));
+        let is_certain = start.registered && is_later_start;
+        match is_certain {
+            // Only a majority may end a node. This node could be the last one of a cluster that was given up.
+            true if own.registered => Some(Refusal::Behind),
+            true => Some(Refusal::Diverged),
+            false => known.disks.keys().eq([&node]).then_some(Refusal::Diverged),
+        }
     }
 
     /// Learns the positions that a peer knows, and refuses the peer if its disk has gone back in
@@ -224,7 +309,7 @@ impl Inner {
         let mut disks = self.disks();
         known.into_iter().for_each(|position| disks.note(position));
         if disks.lost(self.config.me, &self.start()).is_some() {
-            self.behind.send_replace(true);
+            self.learn_from_refusal(Refusal::Behind);
             return Err(Refusal::Stopping);
         }
         let mut state = self.state();
@@ -262,12 +347,7 @@ impl Inner {
 
     /// Learns from the reason for which a peer refused this node.
     pub(super) fn learn_from_refusal(&self, refusal: Refusal) {
-        match refusal {
-            Refusal::Copied => drop(self.copied.send_replace(true)),
-            Refusal::Lost => drop(self.lost.send_replace(true)),
-            Refusal::Behind => drop(self.behind.send_replace(true)),
-            _ => {}
-        }
+        self.verdict.note(refusal, self.start().registered);
     }
 
     /// Connects to a peer at one of its addresses.

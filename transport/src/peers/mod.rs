@@ -11,6 +11,7 @@ mod distances;
 mod link;
 mod loss;
 mod streams;
+mod verdict;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,6 +40,7 @@ pub(crate) use self::dial::PeerTls;
 use self::{
     disks::{Beginning, Disks},
     link::Peer,
+    verdict::Verdict,
 };
 use crate::{
     Limits, Network, Refusal,
@@ -181,12 +183,7 @@ struct Inner {
     level: watch::Sender<Level>,
     /// The reason why this build cannot take part in the cluster, if a peer has given one.
     outdated: watch::Sender<Option<String>>,
-    /// Whether a peer knows another process with the identity of this node.
-    copied: watch::Sender<bool>,
-    /// Whether this node's disk has gone back in time.
-    behind: watch::Sender<bool>,
-    /// Whether a peer has continued without this node.
-    lost: watch::Sender<bool>,
+    verdict: Verdict,
     /// Whether the catalog contains this start of the node.
     registered: AtomicBool,
     /// Tells whether the catalog contradicts a start of a node.
@@ -230,9 +227,7 @@ impl Peers {
             signal_outlet: Some(signal_outlet).into(),
             level: watch::Sender::new(Level::FIRST),
             outdated: watch::Sender::default(),
-            copied: watch::Sender::default(),
-            behind: watch::Sender::default(),
-            lost: watch::Sender::default(),
+            verdict: Verdict::new(),
             registered: AtomicBool::new(false),
             is_superseded: OnceLock::new(),
             disks: Mutex::default(),
@@ -289,7 +284,7 @@ impl Peers {
 
     /// Waits until a peer refuses this node because another process with its identity is running.
     pub async fn copied(&self) {
-        if self.0.copied.subscribe().wait_for(|copied| *copied).await.is_err() {
+        if self.0.verdict.copied.subscribe().wait_for(|copied| *copied).await.is_err() {
             std::future::pending().await
         }
     }
@@ -297,16 +292,22 @@ impl Peers {
     /// Waits until it turns out that the disk of this node has gone back in time: it lacks data that
     /// the node had stored before.
     pub async fn behind(&self) {
-        if self.0.behind.subscribe().wait_for(|behind| *behind).await.is_err() {
+        if self.0.verdict.behind.subscribe().wait_for(|behind| *behind).await.is_err() {
             std::future::pending().await
         }
     }
 
-    /// Waits until a peer refuses this node because it was declared lost.
+    /// Waits until a peer refuses this node because it was removed or declared lost.
     pub async fn lost(&self) {
-        if self.0.lost.subscribe().wait_for(|lost| *lost).await.is_err() {
+        if self.0.verdict.lost.subscribe().wait_for(|lost| *lost).await.is_err() {
             std::future::pending().await
         }
+    }
+
+    /// Returns whether a peer disputes that this process is its node. It must then serve no requests.
+    #[must_use]
+    pub fn is_doubted(&self) -> bool {
+        self.0.verdict.is_doubted()
     }
 
     /// Returns the generation of the cluster.
@@ -543,8 +544,15 @@ impl Inner {
     }
 
     fn greeting_fields(&self) -> GreetingFields {
-        let ClusterIdentity { founding, founded_ms, .. } = self.cluster.borrow().clone().unwrap_or_default();
+        let of = |cluster: &ClusterIdentity| (cluster.founding.clone(), cluster.founded_ms);
+        let (founding, founded_ms) = self.cluster.borrow().as_ref().map(of).unwrap_or_default();
         GreetingFields { founding, founded_ms, ..GreetingFields::default() }
+    }
+
+    /// Returns whether the cluster has continued without a node.
+    fn has_left(&self, node: NodeId) -> bool {
+        let is_removed = self.cluster.borrow().as_ref().is_some_and(|cluster| cluster.removed.contains(&node));
+        is_removed || self.state().generation.is_lost(node)
     }
 
     /// Refuses a node of another cluster.

@@ -15,6 +15,7 @@ pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) ->
     let statuses = statuses(reports);
     let answered = || reports.values().flatten();
     let mut cluster = Report::new(topology, &statuses);
+    cluster.add_renewals(reports);
     cluster.add_links(&parts(reports, |report| report.peers.clone()));
 
     // A node that is cut off takes all others for silent.
@@ -22,7 +23,6 @@ pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) ->
     let nodes = answered().max_by_key(heard).map_or(&[][..], |report| &report.nodes);
     cluster.add_nodes(nodes);
     cluster.add_redundancy(nodes, newest(reports).map_or(&[], |report| &report.wanted_members));
-    cluster.add_renewals(reports);
     cluster.open = newest(reports).is_some_and(|report| report.is_open);
     cluster.add_conflicts(answered().flat_map(|report| report.conflicts.clone()));
 

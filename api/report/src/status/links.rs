@@ -27,7 +27,14 @@ impl Report {
                     .into(),
             );
         }
-        for (one, others) in self.cut_links() {
+        // A refusal explains the missing connection, and proves that packets pass.
+        let is_refused =
+            |node: NodeId| links.values().flatten().any(|peer| peer.node == node && peer.refused.is_some());
+        for (one, mut others) in self.cut_links() {
+            others.retain(|other| !is_refused(other.id));
+            if is_refused(one.id) || others.is_empty() {
+                continue;
+            }
             let from = one.id;
             let to = nodes(&others.iter().map(|node| node.id).collect::<Vec<_>>());
             let addresses: Vec<_> = others.iter().map(|node| &*node.address).collect();
@@ -50,12 +57,20 @@ impl Report {
             }
         }
         for ((node, why), by) in refused {
-            self.problems.push(format!(
-                "node {node} is refused by {}: {why}; register a new node in its place (duet node replace {node})",
-                nodes(&by)
-            ));
+            let command = self.replace_command(node);
+            self.problems
+                .push(format!("node {node} is refused by {}: {why}; stop it, and replace it: {command}", nodes(&by)));
         }
         self.healthy = self.problems.is_empty();
+    }
+
+    /// Returns the first command of the replacement of a lost node. Only a cluster with a running signer has invitations.
+    #[must_use]
+    pub fn replace_command(&self, node: NodeId) -> String {
+        match self.signers.iter().any(|signer| *signer != node) {
+            true => format!("duet node invite --replace {node} --lost"),
+            false => format!("duet node replace {node}"),
+        }
     }
 
     /// Returns each node that answers, with those after it that answer too but have no connection to

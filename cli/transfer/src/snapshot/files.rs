@@ -114,8 +114,10 @@ pub(super) fn prune(args: &SaveSnapshot, new: &Path) -> Result<(), Failure> {
     };
     let all = fs::read_dir(&args.file).map_err(about(&args.file))?.flatten().map(|entry| entry.path());
     let mut all = Vec::from_iter(all.filter(|path| pattern(path) == pattern(new)));
-    // The new file is the latest one, whatever the clocks have said.
-    all.sort_by_key(|path| (path == new, path.clone()));
+    // The new file is the latest one, whatever the clocks have said. Files with a later time come from a clock that was
+    // ahead. They go first, because they would otherwise push out all others until that date.
+    let is_ahead = |path: &Path| path.with_extension("") > new.with_extension("") && path != new;
+    all.sort_by_key(|path| (path == new, !is_ahead(path), path.clone()));
 
     let mut complete = 0;
     let mut incomplete = 0;

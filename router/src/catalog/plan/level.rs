@@ -43,8 +43,9 @@ pub(crate) fn refuse_copy(view: &View, me: NodeId, process: Process) -> Option<S
     (other.boot == process.boot && other.word != process.word).then(|| {
         format!(
             "start {} of node {me} is another process already: this one runs from a copy of its disk, and lacks what the \
-             node has stored since; a new node takes a new id",
-            process.boot
+             node has stored since. {}",
+            process.boot,
+            super::advice::replace(view, me)
         )
     })
 }

@@ -11,8 +11,8 @@ use duet_proto::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Goal, NAMESPACES_AT_ONCE, Plan, changing, check, copy, counters, find, invalid, is_deleted_on, mark_deleted,
-    members, owes, system_record,
+    Goal, NAMESPACES_AT_ONCE, Plan, advice, changing, check, copy, counters, find, invalid, is_deleted_on,
+    mark_deleted, members, owes, system_record,
 };
 use crate::{
     catalog::{Counters, Entry, Key, NamespaceRecord, NodePlacement, NodeRecord, NodeState, View},
@@ -26,9 +26,9 @@ pub(super) fn add(view: &View, address: &str, lost: Option<NodeId>) -> Result<Pl
         // The id was given out and never used. The request is probably a retry.
         Some((node, entry)) if entry.record.boot == Boot(0) => return Ok(Plan::new(Goal::Node(node))),
         Some((node, _)) => {
+            let advice = advice::replace(view, node);
             let why = format!(
-                "node {node} already has the address {address}; if that node is lost, replace it (duet node invite --replace \
-                 {node}, or duet node replace {node}), or remove it first: duet node remove {node}"
+                "node {node} already has the address {address}; choose another one, unless that node is lost. {advice}"
             );
             return Err(invalid(why));
         }
@@ -216,18 +216,17 @@ pub(crate) fn register(view: &View, node: NodeId, start: &Started, founders: &[N
     let boot = start.boot;
     match entry.map(|entry| &*entry.record) {
         Some(NodeRecord { state: NodeState::Removed, .. }) => {
-            let why = "this node was removed from the cluster; to join again with an empty data directory, invite it \
-                       (duet node invite), or register a new node (duet node add) and use its id";
-            return Registration::Refused(why.into());
+            return Registration::Refused(format!("this node was removed from the cluster. {}", advice::add(view)));
         }
         Some(record) if record.boot > Boot(0) && record.disk != start.disk => {
-            return Registration::Refused(another_disk(node));
+            return Registration::Refused(another_disk(view, node));
         }
         Some(record) if record.boot > boot => {
             let why = format!(
                 "the data directory is an old copy: the cluster has seen start {} of this node, but this is \
-                 start {boot}",
-                record.boot
+                 start {boot}. {}",
+                record.boot,
+                advice::replace(view, node)
             );
             return Registration::Refused(why);
         }
@@ -250,9 +249,9 @@ pub(crate) fn register(view: &View, node: NodeId, start: &Started, founders: &[N
 }
 
 /// Explains why a node with another disk may not use its previous id.
-pub(crate) fn another_disk(node: NodeId) -> String {
+pub(crate) fn another_disk(view: &View, node: NodeId) -> String {
+    let advice = advice::replace(view, node);
     format!(
-        "the data directory is not the one that node {node} used before, so acknowledged writes could be lost. \
-         Replace the node (duet node replace {node}), and start it with the new id"
+        "the data directory is not the one that node {node} used before, so acknowledged writes could be lost. {advice}"
     )
 }

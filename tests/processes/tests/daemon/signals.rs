@@ -31,7 +31,7 @@ fn systemd_is_told_of_start_life_and_stop() -> Result<()> {
     socket.set_read_timeout(Some(PATIENCE))?;
     cluster.spawn_with(1, &[], &[("NOTIFY_SOCKET", path.to_str().unwrap()), ("WATCHDOG_USEC", "200000")])?;
     let start = until(&socket, "READY=1");
-    assert!(start.contains("STATUS=starting: opening the store"), "{start:?}");
+    assert!(start.contains("STATUS=starting: opening the store and the certificates"), "{start:?}");
     assert!(start.contains("EXTEND_TIMEOUT_USEC=30000000"), "{start:?}");
     until(&socket, "STATUS=ready; 0 strong (leads 0) and 0 eventual; 0 of 0 peers connected");
     until(&socket, "WATCHDOG=1");

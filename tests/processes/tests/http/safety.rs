@@ -14,6 +14,13 @@ fn each_request_has_the_rights_and_the_quotas_of_its_user() -> Result<()> {
     let served = Served::start(Layout::local(1), TLS)?;
     served.script(&[], "GET ns -> 401 no_user");
     served.script(&["-uops:wrong"], "GET ns -> 401 wrong_password");
+    // A client may wait for the offer of Basic. A browser gets none, because it would ask for a password.
+    assert!(served.send(1, "GET ns", &[]).head.contains("www-authenticate: Basic realm="));
+    assert!(!served.send(1, "GET ns", &["-HSec-Fetch-Site: same-origin"]).has("401").head.contains("Basic"));
+    served.script(
+        &["-uops:secret", "-HTransfer-Encoding: gzip, chunked"],
+        "PUT ns/shop/keys/k v -> 400 only supported Transfer-Encoding",
+    );
     served.script(
         &["-uops:secret"],
         r#"

@@ -1,8 +1,10 @@
 //! `duetd init`, `duetd join`, invitations, and certificates that renew themselves.
 
 mod access;
+mod clocks;
 mod growth;
 mod invitations;
+mod pasts;
 mod renewal;
 
 use std::{
@@ -58,6 +60,9 @@ impl Machine {
         shell.env("LOOPBACK", format!("--listen {} --http off", self.address()));
         shell.env("API", format!("127.0.0.1:{}", self.ports[1].number()));
         shell.env("SPARE", format!("127.0.0.1:{}", self.ports[2].number()));
+        if self.path("clock").is_symlink() {
+            shell.env("LD_PRELOAD", self.path("wrong_clock.so")).env("CLOCK_LINK", self.path("clock"));
+        }
         Ok(shell)
     }
 
@@ -106,6 +111,15 @@ impl Machine {
             let _ = daemon.kill();
             let _ = daemon.wait();
         }
+    }
+
+    /// Waits until the node ends by itself, because it cannot run here. Returns the last line of its log.
+    fn await_refusal(&mut self) -> Result<String> {
+        let daemon = self.daemon.as_mut().context("no node runs")?;
+        let status = until_some("the node ends", || Ok(daemon.try_wait()?))?;
+        let last = self.run("tail -n 1 log")?;
+        ensure!(status.code() == Some(2), "{status}: {last}");
+        Ok(last)
     }
 
     /// Waits for a status, and returns it.

@@ -1,6 +1,6 @@
 //! Newcomers compete for invitations while nodes fail, and renew their certificates without a quorum.
 
-use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use duet_client::Client;
 use duet_proto::{
@@ -11,7 +11,6 @@ use duet_routing::{AdminHandle, Routed};
 use duet_transport::{
     PrivateKey, Tls,
     enrolment::{Dialer, EnrolError, Presented, Purpose, Token},
-    sim::SimNet,
 };
 use futures::future::try_join_all;
 use tokio::time::sleep;
@@ -39,11 +38,11 @@ pub fn run_invitations(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         let token = invite(&run, 2, shop, USES, HOUR).await?;
 
         // The newcomers arrive in groups of five, so the last uses are contested.
-        let net = run.world.net.clone();
-        let newcomers = try_join_all((0..20).map(async |number| {
+        let dialers = Vec::from_iter((0..20).map(|number| (number, run.world.dialer(client_address(10 + number)))));
+        let newcomers = try_join_all(dialers.into_iter().map(async |(number, dialer)| {
             sleep(plan.work / 4 * (number / 5)).await;
             let key = PrivateKey::generate(Some(number.into())).map_err(text)?;
-            decided(&dialer(&net, client_address(10 + number)), &token, &key, None).await
+            decided(&dialer, &token, &key, None).await
         }));
         let faults = async {
             run.world.run_faults(&plan).await?;
@@ -60,7 +59,7 @@ pub fn run_invitations(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             "the catalog has other keys than those with certificates",
         )?;
 
-        let dialer = dialer(&net, client_address(9));
+        let dialer = run.world.dialer(client_address(9));
         let late = decided(&dialer, &short, &PrivateKey::generate(Some(99)).map_err(text)?, None).await?;
         check(late.is_err(), "an expired invitation was accepted")?;
 
@@ -81,7 +80,7 @@ pub fn run_invitations(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
 pub(super) async fn join(run: &mut Run, machine: u32, invitee: Invitee) -> Result<(), String> {
     let token = invite(run, machine as u8, invitee, 1, HOUR).await?;
     let key = PrivateKey::generate(Some(machine.into())).map_err(text)?;
-    let dialer = dialer(&run.world.net, address(machine).ip());
+    let dialer = run.world.dialer(address(machine).ip());
     let own = Machine { host: None, port: address(machine).port(), aliases: Vec::new(), was: None };
 
     let closed = decided(&dialer, &token, &key, Some(own.clone())).await?;
@@ -96,7 +95,13 @@ pub(super) async fn join(run: &mut Run, machine: u32, invitee: Invitee) -> Resul
     run.world.add_with(machine, again).await
 }
 
-async fn invite(run: &Run, number: u8, invitee: Invitee, uses: u32, lifetime: Duration) -> Result<Token, String> {
+pub(super) async fn invite(
+    run: &Run,
+    number: u8,
+    invitee: Invitee,
+    uses: u32,
+    lifetime: Duration,
+) -> Result<Token, String> {
     let authority = run.world.authority.fingerprint();
     for (node, tls) in run.world.machines.values().filter_map(|machine| Some((machine.node.as_ref()?, &machine.tls)))
     {
@@ -118,7 +123,7 @@ async fn invite(run: &Run, number: u8, invitee: Invitee, uses: u32, lifetime: Du
 }
 
 /// Asks until there is a certificate or a refusal.
-async fn decided(
+pub(super) async fn decided(
     dialer: &Dialer,
     token: &Token,
     key: &PrivateKey,
@@ -138,8 +143,4 @@ async fn ask(client: &Client, request: EnrolmentAdmin) -> Result<Enrolments, Str
         Response::Enrolments(all) => Ok(*all),
         other => Err(format!("the answer is {other:?}")),
     }
-}
-
-fn dialer(net: &SimNet, host: IpAddr) -> Dialer {
-    Dialer { network: Arc::new(net.host(host)), seed: Some(1) }
 }

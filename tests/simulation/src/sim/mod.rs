@@ -39,6 +39,7 @@ mod modes;
 mod nemesis;
 mod old_levels;
 mod operators;
+mod pasts;
 mod pauses;
 mod placement;
 mod plan;
@@ -64,6 +65,7 @@ mod unconfirmed;
 mod watch;
 mod ways;
 mod world;
+mod wrong_dates;
 
 use std::{fmt, future::Future, time::Duration};
 
@@ -97,6 +99,7 @@ pub use mixed_locks::run_mixed_locks;
 pub use modes::{run_choices, run_late_merge, run_missed_switches};
 pub use old_levels::run_old_level;
 pub use operators::{run_recovery_under_faults, run_repair_under_faults, run_restore_under_faults};
+pub use pasts::run_pasts;
 pub use placement::{run_dead_node, run_large_cluster, run_removals, run_return, run_two_sites};
 pub use plan::{Fault, Plan};
 pub use product::{Events, Feature, ProductPlan, run_product};
@@ -122,6 +125,7 @@ use tokio::time::{Instant, sleep};
 pub use ttl_changes::{run_ttl_changes, run_typed_merges};
 pub use unconfirmed::{run_unconfirmed_greeting, run_unconfirmed_snapshot, run_unconfirmed_ttls};
 pub use world::{Bug, World};
+pub use wrong_dates::run_wrong_dates;
 
 /// The time in which the cluster must answer and agree after all faults have healed.
 const RECOVERY: Duration = Duration::from_secs(60);

@@ -6,7 +6,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
         Arc,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, Ordering},
     },
     time::Duration,
 };
@@ -17,10 +17,11 @@ use duet_etcd::KvService;
 use duet_front::{Access, Users};
 pub use duet_node::Planted as Bug;
 use duet_node::{Api, ApiUsers, Node, Parts, config::Resolved};
-use duet_proto::{Build, ClusterName, GroupRole, Mode, NamespaceStatus, NodeId, Role, Site, WayInBug};
-use duet_store::{Committer, WallClock, memory::MemoryStore};
+use duet_proto::{Build, ClusterName, GroupRole, Mode, NamespaceStatus, NodeId, Present, Role, Site, WayInBug};
+use duet_store::{Committer, Uptime, WallClock, memory::MemoryStore};
 use duet_transport::{
-    CertificateAuthority, Identity, Principal, Tls, Validity,
+    Calendar, CertificateAuthority, Identity, Principal, Tls, Validity,
+    enrolment::Dialer,
     sim::{Link, SimNet},
 };
 use parking_lot::Mutex;
@@ -44,7 +45,7 @@ use super::{
 /// The port of all nodes.
 const PORT: u16 = 7400;
 /// The simulated Unix time at which a run begins, in milliseconds.
-const BEGIN_MS: i64 = 1_900_000_000_000;
+pub(super) const BEGIN_MS: i64 = 1_900_000_000_000;
 /// The longest duration of a clean stop.
 const STOP: Duration = Duration::from_secs(10);
 /// The time between two checks of the replicas.
@@ -112,11 +113,19 @@ pub(super) struct Clock {
     pub(super) ahead_at_start_ms: AtomicI64,
     /// How much too fast it is, in millionths.
     drift_ppm: AtomicI64,
+    /// Whether the machine keeps running while its node is down.
+    pub(super) tells_uptime: AtomicBool,
 }
 
 impl Clock {
     fn new(began: Instant, ahead_ms: i64) -> Arc<Clock> {
-        Arc::new(Clock { began, offset_ms: ahead_ms.into(), ahead_at_start_ms: ahead_ms.into(), drift_ppm: 0.into() })
+        Arc::new(Clock {
+            began,
+            offset_ms: ahead_ms.into(),
+            ahead_at_start_ms: ahead_ms.into(),
+            drift_ppm: 0.into(),
+            tells_uptime: false.into(),
+        })
     }
 }
 
@@ -125,6 +134,11 @@ impl WallClock for Clock {
         let elapsed = i64::try_from(self.began.elapsed().as_millis()).unwrap_or(i64::MAX);
         let drift = elapsed.saturating_mul(self.drift_ppm.load(Ordering::Relaxed)) / 1_000_000;
         u64::try_from(BEGIN_MS + elapsed + drift + self.offset_ms.load(Ordering::Relaxed)).unwrap_or_default()
+    }
+
+    fn uptime(&self) -> Option<Uptime> {
+        let ms = self.began.elapsed().as_millis() as u64;
+        self.tells_uptime.load(Ordering::Relaxed).then(|| Uptime { boot: "first".into(), ms })
     }
 }
 
@@ -228,6 +242,17 @@ impl World {
         move || i64::try_from(began.elapsed().as_micros()).unwrap_or(i64::MAX)
     }
 
+    /// Returns the true date of the simulation.
+    pub(super) fn calendar(&self) -> Calendar {
+        let clock = Clock::new(self.began, self.ahead_ms);
+        Calendar::new(move || Present::at(clock.now_ms()))
+    }
+
+    /// Returns the dialer of enrolment on a host with a right clock.
+    pub(super) fn dialer(&self, host: IpAddr) -> Dialer {
+        Dialer { network: Arc::new(self.net.host(host)), seed: Some(1), calendar: self.calendar() }
+    }
+
     /// Returns a client on a host of its own.
     ///
     /// # Errors
@@ -240,7 +265,8 @@ impl World {
             .into_iter()
             .fold(Client::builder(), duet_client::Builder::zone);
         let name = format!("client-{number}");
-        let tls = tls(&mut self.authority, &self.cluster, Principal::Client { name, role })?;
+        let tls =
+            tls(&mut self.authority, &self.cluster, Principal::Client { name, role })?.with_calendar(self.calendar());
         let host = self.net.host(client_address(number));
         builder
             .endpoints(self.founders.values().cloned())
@@ -269,8 +295,6 @@ impl World {
         };
         let mut config =
             Resolved::in_memory(machine.identity, self.cluster.clone(), address(id), machine.founders.clone());
-        // TLS reads the real date, and a node its simulated one. A certificate must be valid at both.
-        config.renewal.lifetime_s = u32::MAX;
         config.timing.dead_after = self.dead_after.unwrap_or(config.timing.dead_after);
         if let Some(zone) = self.zones.chars().cycle().nth(id as usize - 1) {
             config.site = Site { zone: zone.to_string().parse().ok(), tie_breaker: zone == 't' };

@@ -114,6 +114,8 @@ simulations! {
     missed_switches, first 1, all 4: |seed, _| sim::run_missed_switches(seed).map(scripted), [];
     routes, first 1, all 30: |seed, bug| sim::run_routes(seed, bug).map(scripted), [];
     invitations, first 1, all 8: |seed, bug| sim::run_invitations(seed, bug).map(scripted), [];
+    wrong_dates, first 1, all 8: |seed, bug| sim::run_wrong_dates(seed, bug).map(scripted), [];
+    pasts, first 2, all 6: |seed, bug| sim::run_pasts(seed, bug).map(scripted), [];
     from_one_node, first 1, all 4: |seed, bug| sim::run_growth(seed, bug).map(scripted), [];
     repair_after_switch, first 2, all 6: |seed, bug| sim::run_repair_after_switch(seed, bug).map(scripted), [];
     dead_node, first 1, all 4: |seed, bug| sim::run_dead_node(seed, bug).map(scripted), [];

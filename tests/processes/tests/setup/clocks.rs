@@ -1,0 +1,110 @@
+//! Machines whose clocks are wrong by days, months or decades, and are set right later.
+
+use std::{fs, time::UNIX_EPOCH};
+
+use anyhow::{Result, ensure};
+use duet_kit::{root, until};
+
+use super::Machine;
+
+const DAY_S: i64 = 86_400;
+const HTTPS: &str =
+    "env -u LD_PRELOAD curl --fail --silent --show-error --cacert node/pki/ca.pem https://$API/v1/ready";
+
+impl Machine {
+    /// Sets the clock of the machine ahead of the true time. The first call must come before its programs start.
+    fn set_clock(&self, ahead_s: i64) -> Result<()> {
+        let source = root().join("tests/processes/tests/http/wrong_clock.c");
+        self.run(&format!("[ -e wrong_clock.so ] || cc -shared -fPIC -o wrong_clock.so '{}'", source.display()))?;
+        std::os::unix::fs::symlink(ahead_s.to_string(), self.path("clock.new"))?;
+        Ok(fs::rename(self.path("clock.new"), self.path("clock"))?)
+    }
+
+    fn await_problem(&self, part: &str) -> Result<()> {
+        self.await_status(part, |status| status["problems"].to_string().contains(part)).map(drop)
+    }
+}
+
+fn back_to_1970() -> Result<i64> {
+    Ok(60 - UNIX_EPOCH.elapsed()?.as_secs().cast_signed())
+}
+
+#[test]
+#[ignore = "make test-all: takes long"]
+fn one_wrong_clock_of_three_stops_no_node_and_is_named() -> Result<()> {
+    let [mut a, mut b, mut c] = [Machine::new()?, Machine::new()?, Machine::new()?];
+    a.set_up("duetd init $LOOPBACK")?;
+    b.set_up(&(a.run("duet node invite")? + " $LOOPBACK"))?;
+    c.set_clock(0)?;
+    c.set_up(&(a.run("duet node invite")? + " $LOOPBACK --api-listen $API"))?;
+    a.await_redundancy(3)?;
+    a.run("duet ns create logins; duet put logins ada x --ttl 1d")?;
+    let certificate = fs::read(c.path("node/pki/node.pem"))?;
+
+    c.set_clock(50 * DAY_S)?;
+    a.await_problem("node 3: its clock is 50d ahead of")?;
+
+    // By the second clock, all certificates have expired.
+    for (ahead_s, side) in [(back_to_1970()?, "behind"), (400 * DAY_S, "ahead of")] {
+        c.kill();
+        c.set_clock(ahead_s)?;
+        c.start()?;
+        a.await_problem(&format!("{side} the time of the cluster; check chrony"))?;
+        until("HTTPS", || Ok(c.run(HTTPS).is_ok()))?;
+        ensure!(a.run("duet get logins ada --only-nodes 3 --local")? == "x");
+        ensure!(ahead_s > 0 || fs::read(c.path("node/pki/node.pem"))? == certificate, "a wrong clock has renewed");
+    }
+
+    c.set_clock(0)?;
+    a.await_redundancy(3)?;
+    until("HTTPS", || Ok(c.run(HTTPS).is_ok()))
+}
+
+#[test]
+#[ignore = "make test-all: takes long"]
+fn the_clock_of_a_single_node_leaves_no_trace() -> Result<()> {
+    let mut a = Machine::new()?;
+    a.set_clock(back_to_1970()?)?;
+    a.fails("duetd init $LOOPBACK", "the clock of this machine shows 1970")?;
+    a.set_clock(0)?;
+    a.set_up("duetd init $LOOPBACK --api-listen $API")?;
+    a.run("duet ns create logins; duet put logins ada x --ttl 1d")?;
+
+    // The node renews its certificate into the future, and again when the clock is right.
+    for ahead_s in [50 * DAY_S, 0] {
+        let before = fs::read(a.path("node/pki/node.pem"))?;
+        a.set_clock(ahead_s)?;
+        a.await_change("node/pki/node.pem", &before)?;
+    }
+    until("HTTPS", || Ok(a.run(HTTPS).is_ok()))?;
+
+    for ahead_s in [60 * DAY_S, back_to_1970()?] {
+        a.kill();
+        a.set_clock(ahead_s)?;
+        a.start()?;
+        a.await_problem("the time of the cluster, like most clocks")?;
+        ensure!(a.run("duet get logins ada")? == "x");
+
+        a.set_clock(0)?;
+        a.await_status("the node is healthy", |status| status["healthy"] == true)?;
+        until("HTTPS", || Ok(a.run(HTTPS).is_ok()))?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "make test-all: needs other programs"]
+fn https_suits_browsers_and_follows_the_advertised_address() -> Result<()> {
+    let mut a = Machine::new()?;
+    a.set_up("duetd init $LOOPBACK --api-listen $API")?;
+    until("HTTPS", || Ok(a.run(HTTPS).is_ok()))?;
+    // Browsers accept Ed25519 neither in the handshake nor in the chain.
+    a.run("openssl s_client -connect $API -sigalgs ecdsa_secp256r1_sha256 -CAfile node/pki/ca.pem -verify_return_error </dev/null")?;
+    a.run("openssl x509 -in node/pki/node.pem -noout -text | grep 'Signature Algorithm: ecdsa-with-SHA256'")?;
+
+    a.kill();
+    a.run(r#"sed -i 's/^advertise = "127.0.0.1/advertise = "127.0.0.2/' node/duetd.toml"#)?;
+    a.start()?;
+    let moved = "curl --fail --silent --cacert node/pki/ca.pem --connect-to ::$API https://127.0.0.2/v1/ready";
+    until("HTTPS at the new address", || Ok(a.run(moved).is_ok()))
+}
