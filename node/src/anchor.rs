@@ -8,12 +8,20 @@
 //! | how far the time was behind the wall clocks | the saved difference |
 //! | how far its wall clock was set while it was off | the machine's uptime, unless the machine has booted since |
 
+use std::time::Duration;
+
 use duet_proto::frame;
 use duet_router::View;
-use duet_store::{Batch, Family, NodeClock, StoreError, Uptime, expiring_keys, layout};
+use duet_store::{Batch, Family, NodeClock, StoreError, Uptime, WallClock, expiring_keys, layout};
 use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 
 use crate::clocks::WRONG_MS;
+
+/// A clock that claims a longer downtime may be wrong.
+const LONG_DOWNTIME_MS: u64 = 7 * 86_400_000;
+/// The time after a boot by which a time server has usually set the clock.
+const TIME_SERVER_MS: u64 = 60_000;
 
 /// The clocks of a node at a moment at which it knew the time of the cluster.
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,17 +49,27 @@ impl Anchor {
         batch.put(Family::Node, layout::ANCHOR, layout::guard(layout::ANCHOR, &frame::encode(self)));
     }
 
+    fn load(store: &dyn duet_store::View) -> Result<Option<Anchor>, StoreError> {
+        let row = store.get(Family::Node, layout::ANCHOR)?;
+        // Without a readable row, the wall clocks decide.
+        Ok(row.and_then(|row| frame::decode(&layout::unguard(layout::ANCHOR, &row).ok()?).ok()))
+    }
+
+    /// Returns whether the machine has just booted, with a clock that claims a long downtime.
+    fn doubts(&self, wall_ms: u64, uptime: Option<Uptime>) -> bool {
+        let has_booted =
+            |now: Uptime| now.ms < TIME_SERVER_MS && self.uptime.as_ref().is_none_or(|then| then.boot != now.boot);
+        wall_ms.saturating_sub(self.time_ms.saturating_add(self.lag_ms)) > LONG_DOWNTIME_MS
+            && uptime.is_some_and(has_booted)
+    }
+
     /// Tells the clock of a starting node what the saved anchor says.
     pub(crate) fn restore(
         store: &dyn duet_store::View,
         clock: &NodeClock,
         may_have_ttls: bool,
     ) -> Result<(), StoreError> {
-        let row = store.get(Family::Node, layout::ANCHOR)?;
-        // Without a readable row, the wall clocks decide.
-        let saved = row.and_then(|row| frame::decode::<Anchor>(&layout::unguard(layout::ANCHOR, &row).ok()?).ok());
-        let Some(saved) = saved else { return Ok(()) };
-
+        let Some(saved) = Anchor::load(store)? else { return Ok(()) };
         let (passed_ms, lag_ms) = saved.at(clock.wall_ms(), clock.uptime(), may_have_ttls);
         clock.note_reached(passed_ms);
         clock.note_lag(lag_ms);
@@ -69,6 +87,22 @@ impl Anchor {
         let lag_ms = if may_have_ttls { lag_ms } else { lag_ms.saturating_sub(self.lag_ms) };
         (passed_ms, if lag_ms > WRONG_MS { lag_ms } else { 0 })
     }
+}
+
+/// Gives a time server the chance to correct a clock that is far ahead after a boot. If all machines began with such clocks, the
+/// time would jump, and end all TTLs.
+pub(crate) async fn await_time_server(store: &dyn duet_store::View, wall: &dyn WallClock) -> Result<(), StoreError> {
+    let Some(saved) = Anchor::load(store)? else { return Ok(()) };
+    let doubts = || saved.doubts(wall.now_ms(), wall.uptime());
+    if doubts() {
+        tracing::warn!(
+            "by its clock, this machine was off for more than a week; the node waits briefly for a time server"
+        );
+    }
+    while doubts() {
+        sleep(Duration::from_millis(250)).await;
+    }
+    Ok(())
 }
 
 /// Returns `false` if this node has every namespace, and none has a value with a TTL.
@@ -93,6 +127,15 @@ mod tests {
 
     fn uptime(boot: &str, hours: u64) -> Option<Uptime> {
         Some(Uptime { boot: boot.into(), ms: hours * HOUR_MS })
+    }
+
+    #[test]
+    fn a_long_downtime_is_doubted_only_just_after_a_boot() {
+        let anchor = Anchor { time_ms: 100 * HOUR_MS, lag_ms: 0, uptime: uptime("a", 0) };
+        assert!(anchor.doubts(1000 * HOUR_MS, uptime("b", 0)));
+        for (wall, now) in [(101, uptime("b", 0)), (1000, uptime("b", 1)), (1000, uptime("a", 0)), (1000, None)] {
+            assert!(!anchor.doubts(wall * HOUR_MS, now.clone()), "{wall} {now:?}");
+        }
     }
 
     #[test]

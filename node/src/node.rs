@@ -257,6 +257,7 @@ impl Node {
         settings.strong.offload = parts.offload;
         settings.strong.piece_bytes = log_piece_bytes.unwrap_or(settings.strong.piece_bytes);
         let settings = if cfg!(debug_assertions) { settings.plant(parts.planted) } else { settings };
+        anchor::await_time_server(&*store, &*wall).await?;
         let clock = NodeClock::new(wall, config.timing.clock_drift_ms);
         clock.start_comparing(&clocks::others(&config, &View::default()));
         let last_contact = LastContact::load(&*store, &clock)?;

@@ -312,6 +312,16 @@ impl Action {
         }
     }
 
+    /// Returns the TTL that the action gives, in milliseconds.
+    pub fn ttl_ms_mut(&mut self) -> Option<&mut u64> {
+        match self {
+            Action::Put { lifetime: Lifetime::Millis(ms), .. }
+            | Action::Update { lifetime: Some(Lifetime::Millis(ms)), .. }
+            | Action::Typed(TypedAction::Expire { after_ms: Some(ms), .. }) => Some(ms),
+            _ => None,
+        }
+    }
+
     /// Returns whether the action only reads.
     #[must_use]
     pub fn is_read(&self) -> bool {

@@ -102,6 +102,8 @@ pub enum Planted {
     InvitationsLast,
     /// Lets the time jump to the wall clocks when all nodes start, although it was behind them.
     LagForgotten,
+    /// Gives a value its plain TTL while the time runs fast.
+    TtlsNotStretched,
     /// Lets a node that is its own majority serve before a peer or its original could refuse it.
     LoneNodeServesAtOnce,
     /// Keeps a certificate that a clock has issued while it was ahead.

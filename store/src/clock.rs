@@ -131,6 +131,16 @@ impl NodeClock {
         self.time().behind_ms(self.wall.now_ms(), self.steady_ms())
     }
 
+    /// Returns how much more than `span_ms` the time of the cluster will advance in that span, because it catches up with the
+    /// wall clocks.
+    #[must_use]
+    pub fn gain_ms(&self, span_ms: u64) -> u64 {
+        let behind_ms = self.behind_ms().and_then(|behind_ms| u64::try_from(behind_ms).ok());
+        behind_ms
+            .filter(|behind_ms| *behind_ms > self.drift_ms)
+            .map_or(0, |behind_ms| behind_ms.min(span_ms / shared::SLEW))
+    }
+
     /// Returns the time since the boot of the machine.
     #[must_use]
     pub fn uptime(&self) -> Option<Uptime> {

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use duet_proto::{
-    Answer, DataRequest, Epoch, EpochId, Error, KeyRange, Mode, Op, ScanLimit, Stage, Token, Watch, planted_bug,
+    Action, Answer, DataRequest, Epoch, EpochId, Error, KeyRange, Mode, Op, ScanLimit, Stage, Token, Watch, limits,
+    planted_bug,
 };
 use duet_store::stages;
 use tokio::time::Instant;
@@ -82,6 +83,7 @@ pub(super) async fn request(
 
     let mut copy = copy_for_engine(request, token);
     copy.options.awaits_second_copy = awaits_second_copy(cluster, view, record, request);
+    stretch_ttls(cluster, &mut copy.op);
     let mut answer = if has_freshness {
         Box::pin(freshness::read(serving, record, copy, deadline)).await?
     } else {
@@ -131,6 +133,21 @@ fn copy_for_engine(request: &DataRequest, token: Option<Token>) -> Box<DataReque
         options: request.options.clone(),
         ..*request
     })
+}
+
+/// Lengthens the TTLs of a write while the time of the cluster runs fast. A day would otherwise end after 23 hours.
+fn stretch_ttls(cluster: &Cluster, op: &mut Op) {
+    planted_bug!(cluster, TtlsNotStretched, return);
+    let stretch = |action: &mut Action| {
+        if let Some(ms) = action.ttl_ms_mut().filter(|ms| **ms <= limits::LIFETIME_MS) {
+            *ms = limits::LIFETIME_MS.min(*ms + cluster.clock.gain_ms(*ms));
+        }
+    };
+    match op {
+        Op::Batch { actions } => actions.iter_mut().for_each(stretch),
+        Op::Replay(replay) => replay.writes.iter_mut().flat_map(|write| &mut write.intent.changes).for_each(stretch),
+        _ => {}
+    }
 }
 
 /// Returns whether a write has `auto` copies, and another member may answer. A node that knows that it is cut off does not wait.

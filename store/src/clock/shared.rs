@@ -36,7 +36,7 @@ const VALID_MS: u64 = 30_000;
 /// The other nodes have this long to answer a node that starts.
 const ANSWERS_MS: u64 = 1500;
 /// While time is corrected, it advances by one part in this many faster or slower.
-const SLEW: u64 = 20;
+pub(super) const SLEW: u64 = 20;
 /// Time is corrected for no more than this at once.
 const PAUSE_MS: u64 = 1000;
 /// How much two steady clocks may drift apart: one part in this many.
@@ -733,8 +733,8 @@ mod tests {
 
         // The nodes lose their connections, and the clock is corrected.
         (1..3).for_each(|id| cluster.nodes[id].up = false);
-        cluster.nodes[0].wrong_ms = 0;
         cluster.pass(40);
+        cluster.nodes[0].wrong_ms = 0;
         assert_eq!(hours_ahead(&mut cluster), [0, 9, 9]);
 
         // The machine boots in 1970.

@@ -1,8 +1,12 @@
 // With LD_PRELOAD, this library sets the wall clock of one process two hours ahead. libfaketime hangs with jemalloc.
 //
 // If CLOCK_LINK names a symbolic link, the clock is ahead by as many seconds as its target says. So a test can set it at any time.
+// Otherwise each start looks like a new boot of the machine, so that the uptime does not reveal the error.
 #define _GNU_SOURCE
+#include <fcntl.h>
+#include <stdarg.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -19,4 +23,14 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
         now->tv_sec += seconds_ahead();
     }
     return result;
+}
+
+int open64(const char *path, int flags, ...) {
+    va_list rest;
+    va_start(rest, flags);
+    mode_t mode = flags & (O_CREAT | O_TMPFILE) ? va_arg(rest, mode_t) : 0;
+    va_end(rest);
+
+    bool is_new_boot = getenv("CLOCK_LINK") == nullptr && strcmp(path, "/proc/sys/kernel/random/boot_id") == 0;
+    return syscall(SYS_openat, AT_FDCWD, is_new_boot ? "/proc/sys/kernel/random/uuid" : path, flags, mode);
 }

@@ -87,6 +87,11 @@ pub fn run_wrong_dates(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             report.problems.iter().any(|problem| problem.kind == ProblemKind::Clock),
             "no report names the wrong time",
         )?;
+        for namespace in &namespaces {
+            until(async || namespace.put_for("brief", "v", Duration::from_secs(60)).await.map_err(text)).await?;
+        }
+        sleep(Duration::from_secs(58)).await;
+        has_values(&run, "brief").await?;
         put_for_a_day(&namespaces, "after").await?;
         restart(&mut run, &ALL, 3 * DAY_MS).await?;
         renew_for(&mut run, 6).await;

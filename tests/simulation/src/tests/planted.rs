@@ -87,6 +87,7 @@ planted! {
     a_history_beyond_the_quota: disk_quota, Router::HistoryNotCounted, ["no quota limits"];
     an_invitation_that_never_expires: invitations, Router::InvitationsLast, ["expired invitation"];
     a_certificate_from_the_future_that_stays: wrong_dates, Router::FutureCertificatesStay, ["wrong date"];
+    ttls_that_ignore_a_fast_time: wrong_dates, Router::TtlsNotStretched, ["ended early"];
     a_restart_that_lets_the_time_jump: wrong_dates, Router::LagForgotten, ["ended early"];
     a_lone_node_that_serves_at_once: pasts, Router::LoneNodeServesAtOnce, ["a clone serves"];
     a_revoked_key_that_renews: invitations, Router::RevokedKeysRenew, ["revoked key"];
