@@ -11,7 +11,7 @@ metadata:
 spec:
   maxUnavailable: 1
   # Otherwise pods that crash could never get a corrected setting.
-  unhealthyPodEvictionPolicy: AlwaysAllow
+  unhealthyPodEvictionPolicy: IfHealthyBudget
   selector:
     matchLabels:
       app.kubernetes.io/name: duet

@@ -113,6 +113,13 @@ def upgrade_with_a_pod_down():
     drain = f"echo '{eviction}' | kubectl create --raw /api/v1/namespaces/default/pods/duet-1/eviction --filename -"
     refused(drain, "disruption budget")
 
+    # A pod that is cut off is not ready either, but still serves.
+    report(1, ready=False)
+    until("the budget's count", lambda: get("pdb duet")["status"]["currentHealthy"] == 1)
+    refused(drain, "disruption budget")
+    report(1, ready=True)
+    until("the budget's count", lambda: get("pdb duet")["status"]["currentHealthy"] == 2)
+
     # Each run takes one pod, and gives up because its successor is not ready.
     for index, expected in ((2, "old new old"), (1, "new new old"), (3, "new new new")):
         refused(f"PATIENCE=1 {RESTART}", "2 of 3 pods ready")

@@ -57,8 +57,8 @@ metadata:
   labels: {{- $labels | nindent 4 }}
 spec:
   maxUnavailable: 1
-  # Otherwise pods that crash could never get a corrected setting.
-  unhealthyPodEvictionPolicy: AlwaysAllow
+  # A pod without a majority is not ready, but still serves eventual namespaces, and may have the only copy of a write.
+  unhealthyPodEvictionPolicy: IfHealthyBudget
   selector:
     matchLabels: {{- $labels | nindent 6 }}
 ---
