@@ -5,7 +5,13 @@
 use std::{
     fs, io,
     io::IsTerminal,
-    os::unix::{fs::MetadataExt, process::CommandExt},
+    os::{
+        fd::AsFd,
+        unix::{
+            fs::{MetadataExt, PermissionsExt},
+            process::CommandExt,
+        },
+    },
     path::Path,
     process::Command,
     sync::Arc,
@@ -30,7 +36,7 @@ use crate::{
     Node, Parts, StartError,
     api::{Api, ApiUsers, Http},
     config::{ConfigError, Resolved, TlsFiles},
-    data_dir, files, http,
+    data_dir, files, http, identity,
     log::Level,
     memory::{self, Budget},
     outage, renewal,
@@ -313,6 +319,12 @@ pub fn dump(config: &Resolved) -> Result<(), Box<dyn std::error::Error>> {
     if io::stdout().is_terminal() {
         return Err("a snapshot is binary; send it to a file or a pipe".into());
     }
+    // The shell has created the file, perhaps for all users to read. The file of another owner keeps its mode.
+    let out = fs::File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    if out.metadata()?.is_file() {
+        out.set_permissions(fs::Permissions::from_mode(0o600)).ok();
+    }
+
     // RocksDB would create an empty store.
     let current = config.data_dir.join("db/CURRENT");
     fs::metadata(&current)
@@ -494,7 +506,12 @@ async fn serve(
 
 /// Ends a node that has failed. If the cluster has refused the disk, another start would end in the same way.
 fn abort(node: &Node, store: Option<&dyn Store>, why: String) -> Failure {
+    let as_copy = identity::refusal_as_copy(node);
     node.kill();
+    if let Some(why) = as_copy {
+        // The store gets no note: two processes that start at once may both yield, and one of them must be able to start again.
+        return Failure::Store(StoreError::Refused { why });
+    }
     store.and_then(|store| check_refusal(store).err()).map_or(Failure::Failed(why), Failure::Store)
 }
 

@@ -81,8 +81,11 @@ fn text_of_mark(config: &Resolved) -> String {
 /// Leaves the reason for a refusal in the directory, and returns it with the way to the node's unsent writes.
 pub(crate) fn note_refusal(config: &Resolved, error: &StoreError) -> String {
     let options = config.file.as_ref().map_or("OPTIONS".into(), |file| format!("--config {}", quoted(file)));
+    // The cluster may have revoked the administrator's key on this machine, too.
+    let file = format!("node-{}.duet", config.node);
     let text = format!(
-        "{error}. Before that, list the writes that only this disk has: duetd {options} --dump | duet recover --compare -"
+        "{error}. To list the writes that only this disk has, first run `duetd {options} --dump >{file}`, and then, as an \
+         administrator, `duet recover --compare {file}`"
     );
     // The store has the refusal, too. Without this file, the operator must move the store away.
     fs::write(config.data_dir.join(REFUSED), format!("{text}\n")).ok();

@@ -12,6 +12,7 @@
 use std::time::Duration;
 
 use duet_router::Planted;
+use futures::FutureExt;
 use tokio::time::sleep;
 
 use crate::{Node, clocks};
@@ -42,12 +43,10 @@ pub(crate) async fn check_at_start(node: &Node, registered_at: Option<String>) -
 pub(crate) async fn stop_if_copied(node: Node) -> String {
     let by_peer = async {
         node.endpoint().peers().copied().await;
-        // A peer that has just started may refuse the registered process by mistake, so the catalog decides.
-        if !node.router().must_yield() {
-            std::future::pending::<()>().await;
+        match refusal_as_copy(&node) {
+            Some(why) => why,
+            None => std::future::pending().await,
         }
-        let advice = node.router().advice_to_add();
-        format!("another process with the identity of this node is running, so one has a copy of its disk. {advice}")
     };
     // The original may have been off while its clone started.
     let by_address = async {
@@ -61,6 +60,16 @@ pub(crate) async fn stop_if_copied(node: Node) -> String {
         }
     };
     tokio::select! { biased; why = by_peer => why, why = by_address => why }
+}
+
+/// Returns the reason why this process must end, if a peer knows another one with the identity of this node.
+pub(crate) fn refusal_as_copy(node: &Node) -> Option<String> {
+    node.endpoint().peers().copied().now_or_never()?;
+    // A peer that has just started may refuse the registered process by mistake, so the catalog decides.
+    node.router().must_yield().then(|| {
+        let advice = node.router().advice_to_add();
+        format!("another process with the identity of this node is running, so one has a copy of its disk. {advice}")
+    })
 }
 
 /// Tells the peers when the catalog contains this start. Ends if the node's disk has gone back in time, or the cluster has

@@ -16,7 +16,7 @@ pub(crate) struct Recover {
     /// Do not ask for confirmation
     #[arg(long, short)]
     pub(crate) yes: bool,
-    /// After a recovery, list the writes that only a lost disk has; duetd --dump writes the file
+    /// List the writes that only a lost or refused disk has; duetd --dump writes the file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["lost", "plan", "yes"])]
     pub(crate) compare: Option<PathBuf>,
 }

@@ -9,7 +9,10 @@ use duet_snapshot::{Frame, Writer};
 use duet_store::{Overlay, Snapshot, StoreError, read_identity, records};
 
 use super::export::{CATALOG, Cursor, Export, header, supplement};
-use crate::catalog::{NamespaceRecord, View};
+use crate::{
+    catalog::{NamespaceRecord, View},
+    serve::outbox,
+};
 
 /// The reason why a disk cannot be saved.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +62,11 @@ pub fn save_disk(store: &Arc<dyn Snapshot>, out: impl Write) -> Result<(), DiskE
 
     let mut writer = Writer::new(out, &header, &supplement(&view))?;
     let mut damaged = Vec::new();
+    let write_page = |name: &NamespaceName, writes| Ok(writer.write(&Frame::Deferred(name.clone(), writes))?);
+    match outbox::read_all(&**store, identity.node, write_page) {
+        Err(DiskError::Store(StoreError::Corrupt { .. })) => damaged.push("its deferred writes".to_owned()),
+        other => other?,
+    }
     for name in &header.namespaces {
         let replica = StoredReplica { store, view: &view, name, node: identity.node, time_ms: header.time_ms };
         if !replica.save(&mut writer)? {

@@ -118,5 +118,5 @@ async fn a_lost_member_with_late_writes_can_be_given_up() {
     is_out(&cluster, 3).await;
     assert_eq!(show(&cluster, 1).await.history[0].forgotten, [NodeId(3)]);
     let error = cluster.admin(1, Admin::AddNode { address: "node2:7000".into() }).await.unwrap_err();
-    assert!(matches!(&error, Error::InvalidRequest { why } if why.contains("duet node remove 2")), "{error}");
+    assert!(matches!(&error, Error::InvalidRequest { why } if why.contains("duet node replace 2")), "{error}");
 }

@@ -70,7 +70,7 @@ impl Checker {
                 self.expected.remove(&open.saved.name);
                 self.open = None;
             }
-            (Frame::Abandon, Some(_)) | (Frame::Finish, None) => self.open = None,
+            (Frame::Abandon, Some(_)) | (Frame::Finish | Frame::Deferred(..), None) => self.open = None,
             _ => return Err(Fault("its parts are in the wrong order")),
         }
         Ok(())

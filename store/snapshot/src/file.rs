@@ -4,7 +4,9 @@ use std::io::{Read, Write};
 
 use bytes::Bytes;
 use duet_proto::{
-    Digest, frame, limits,
+    Digest, NamespaceName,
+    deferred::DeferredWrite,
+    frame, limits,
     snapshot::{Contents, Header, SavedNamespace, Supplement},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -29,6 +31,8 @@ pub enum Frame {
     Abandon,
     /// The end of the file.
     Finish,
+    /// Deferred writes that only the disk of a dump has. They stand between namespaces, and no restore runs them.
+    Deferred(NamespaceName, Vec<DeferredWrite>),
 }
 
 /// The writer of a file.
@@ -153,7 +157,7 @@ impl<R: Read> Reader<R> {
             Frame::Block(block) if self.checker.has_provisional => {
                 *block = block::with_final_deadlines(block, time_ms, &mut self.difference)?;
             }
-            Frame::Block(_) => {}
+            Frame::Block(_) | Frame::Deferred(..) => {}
             Frame::End(contents) => {
                 let digest = &mut contents.summary.digest;
                 digest.0 = digest.0.wrapping_add(std::mem::take(&mut self.difference).0);

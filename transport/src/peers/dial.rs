@@ -147,9 +147,9 @@ impl Peers {
         }
 
         // A node whose build is too old gets an answer too, as it names the level that the cluster
-        // needs.
+        // needs. A node that has found its own disk to be old answers as well, so that the status can name the cause.
         let checked = self.0.check(&hello, node).await;
-        if !matches!(checked, Ok(_) | Err(Refusal::Outdated)) {
+        if !matches!(checked, Ok(_) | Err(Refusal::Outdated | Refusal::Stopping)) {
             return checked.map(drop);
         }
         write_frame(&mut send, self.0.greeting()).await.map_err(|_| Refusal::Interrupted)?;

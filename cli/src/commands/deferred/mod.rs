@@ -131,6 +131,12 @@ pub(super) fn error_of(failure: &Failure) -> Value {
     failure.document().parse::<Value>().unwrap_or_default()["error"].take()
 }
 
+/// Prints a write from the outbox of a disk that has left the cluster.
+pub(super) fn print_lost(name: &NamespaceName, write: &DeferredWrite, printer: Printer) -> Result<(), Failure> {
+    let json = json!({ "namespace": name, "deferred": document::json(write) });
+    printer.answer(&json, || format!("{name}\tdeferred\t{}", document::line(write).trim_end()))
+}
+
 fn summary(waiting: u64, refused: u64, only_refused: bool) -> String {
     let mut text = counted(refused, "refused write");
     if !only_refused {

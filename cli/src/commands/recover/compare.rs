@@ -8,11 +8,15 @@ use duet_command::{
     failure::Failure,
     output::{Printer, counted, say},
 };
-use duet_proto::row::is_bookkeeping;
+use duet_proto::{
+    row::is_bookkeeping,
+    snapshot::{Capture, Coverage, SavedNamespace},
+};
 use duet_snapshot::Frame;
 use duet_transfer::snapshot::{Input, Source, Sources, records};
 
 use super::lost_writes::{LostWrite, LostWrites};
+use crate::commands::deferred;
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, file: &Path, printer: Printer) -> Result<(), Failure> {
@@ -26,32 +30,29 @@ pub(super) async fn run(client: &Client, file: &Path, printer: Printer) -> Resul
     let mut sources = Sources::new(client, false, false);
     let mut compared = 0;
     let mut found = 0;
-    while let Some(saved) = input.next_namespace()? {
-        let source = match all.get(&saved.name) {
-            Some(info) => Some(sources.open(info).await?),
-            None => None,
+    loop {
+        let saved = match input.read()? {
+            Frame::Begin(saved) => saved,
+            Frame::Deferred(name, writes) => {
+                found += writes.len() as u64;
+                writes.iter().try_for_each(|write| deferred::print_lost(&name, write, printer))?;
+                continue;
+            }
+            Frame::Finish => break,
+            _ => continue,
         };
-        let Some((recovered, source)) = source.and_then(|source| {
-            Some((
-                source.capture.recoveries.iter().find(|one| one.generation.is_lost(saved.source))?.coverage.clone(),
-                source,
-            ))
-        }) else {
+        let Some(info) = all.get(&saved.name) else {
             say(format!(
-                "{0} is not compared, because the cluster has no namespace of this name that has lost this node; \
-                 to see it: duet snapshot restore FILE {0} --as NAME",
+                "{0} is not compared, because the cluster has no namespace of this name; to see it: duet snapshot restore FILE {0}",
                 saved.name
             ));
             continue;
         };
-        found +=
-            compare(&mut input, source, LostWrites::new(&saved.name, &saved.coverage, &recovered), printer).await?;
+
+        let source = sources.open(info).await?;
+        let shared = shared_writes(&saved, &source.capture);
+        found += compare(&mut input, source, LostWrites::new(&saved.name, &saved.coverage, &shared), printer).await?;
         compared += 1;
-    }
-    if compared == 0 {
-        return Err(Failure::not_found(
-            "no namespace was compared; the file must be the dump of a node that a recovery has given up",
-        ));
     }
     say(format!(
         "the survivors did not have {}, in {}",
@@ -59,6 +60,16 @@ pub(super) async fn run(client: &Client, file: &Path, printer: Printer) -> Resul
         counted(compared, "compared namespace")
     ));
     Ok(())
+}
+
+/// Returns the writes that the cluster has had for certain, so that a difference there is a later change.
+fn shared_writes(on_disk: &SavedNamespace, present: &Capture) -> Coverage {
+    match present.recoveries.iter().find(|one| one.generation.is_lost(on_disk.source)) {
+        Some(recovery) => recovery.coverage.clone(),
+        // The only member may have a clone, whose versions look like those of the original.
+        None if on_disk.settings.replication.members == 1 => Coverage::default(),
+        None => present.saved.coverage.clone(),
+    }
 }
 
 /// Lists the lost writes of one namespace. Returns their number.

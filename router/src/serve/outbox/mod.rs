@@ -177,7 +177,14 @@ pub(crate) async fn answer(
         OutboxRequest::List { from, limit, only_refused } => {
             let most = LISTED.get().min(limit.max(1) as usize);
             engines::off_thread(cluster, move |strong| {
-                Ok(list(&*strong.store().snapshot(), &outbox, Ticket { node: me, number: from }, most, only_refused))
+                let last_refused = only_refused.then(|| outbox.totals().last_refused);
+                Ok(list(
+                    &*strong.store().snapshot(),
+                    &outbox.rows,
+                    Ticket { node: me, number: from },
+                    most,
+                    last_refused,
+                ))
             })
             .await?
             .map_err(|error| error.at(me))
@@ -194,19 +201,19 @@ pub(crate) async fn answer(
     }
 }
 
+/// Returns a page. With `last_refused`, it has only refused writes.
 fn list(
     store: &dyn duet_store::View,
-    outbox: &Outbox,
+    rows: &Rows,
     from: Ticket,
     most: usize,
-    only_refused: bool,
+    last_refused: Option<u64>,
 ) -> Result<OutboxPage, StoreError> {
-    let last = if only_refused { outbox.totals().last_refused } else { u64::MAX };
     let mut page = OutboxPage::default();
     let mut bytes = 0;
-    for entry in outbox.rows.entries(store, from.number)? {
+    for entry in rows.entries(store, from.number)? {
         let entry = entry?;
-        if entry.number > last {
+        if last_refused.is_some_and(|last| entry.number > last) {
             break;
         }
         if page.writes.len() == most || bytes >= PAGE_BYTES.get() as u64 {
@@ -214,11 +221,29 @@ fn list(
             break;
         }
         bytes += entry.size();
-        if !only_refused || entry.refusal.is_some() {
+        if last_refused.is_none() || entry.refusal.is_some() {
             page.writes.push(listed(from.node, entry));
         }
     }
     Ok(page)
+}
+
+/// Passes all writes on a disk to `take`, in pages.
+pub(crate) fn read_all<E: From<StoreError>>(
+    store: &dyn duet_store::View,
+    node: NodeId,
+    mut take: impl FnMut(&NamespaceName, Vec<DeferredWrite>) -> Result<(), E>,
+) -> Result<(), E> {
+    for (name, totals) in rows::all_totals(store)? {
+        let rows = Rows::new(name);
+        let mut next = (totals.waiting + totals.refused > 0).then_some(0);
+        while let Some(number) = next {
+            let page = list(store, &rows, Ticket { node, number }, LISTED.get(), None)?;
+            take(&rows.name, page.writes)?;
+            next = page.next;
+        }
+    }
+    Ok(())
 }
 
 fn listed(node: NodeId, entry: Entry) -> DeferredWrite {

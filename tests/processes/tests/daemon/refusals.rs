@@ -146,6 +146,10 @@ fn another_disk_than_before() -> Result<()> {
     let cluster = &mut Cluster::start(Layout::local(3))?;
     cluster.kill(3)?;
     fs::remove_dir_all(cluster.node_folder(3).join("data"))?;
+    refuses(cluster, 3, &[], 2, "Mount its disk")?;
+
+    // Without its mark, the node starts, and its peers notice the other disk.
+    fs::remove_file(cluster.node_folder(3).join("duetd.toml.has-store"))?;
     (0..3).try_for_each(|_| refuses(cluster, 3, &[], 2, "the data directory is not the one that node 3 used before"))
 }
 
