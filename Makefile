@@ -231,7 +231,8 @@ deb: release ## builds a Debian package in debian/ of the target folder; needs c
 	cargo deb --no-build --no-strip -p duet-package -o $(CARGO_TARGET_DIR)/debian/
 
 deb-test: deb ## installs, runs, upgrades, removes and purges the package in a container; needs root
-	tests/containers/install-test "$$(ls -t $(CARGO_TARGET_DIR)/debian/duet_*.deb | head -n 1)"
+	@sh tools/test-tools container
+	tests/containers/boot tests/containers/package.sh "$$(ls -t $(CARGO_TARGET_DIR)/debian/duet_*.deb | head -n 1)"
 
 # The load has no profile, like the programs of users. Built together with duetd, it would add features to that.
 LOAD ?= $(CARGO_TARGET_DIR)/load

@@ -8,13 +8,15 @@ use serde_json::{Value, json};
 
 /// Python with the libraries of `tools/test-tools.txt`.
 const PYTHON: &str = "debian-python3 -B";
+const EMPTY_PAGES: &str =
+    "for page in man1/duet.1 bash/duet zsh/_duet fish/duet.fish; do install -D /dev/null pages/$page; done";
 
 #[test]
 #[ignore = "make test-all: needs other programs"]
 fn the_archive_installs_and_uninstalls_itself() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let sh = |script: &str| sh(&format!("cd '{}' && {script}", folder.path().display()));
-    sh("for page in man1/duet.1 bash/duet zsh/_duet fish/duet.fish; do install -D /dev/null pages/$page; done")?;
+    sh(EMPTY_PAGES)?;
     sh("\"$ROOT/packaging/dist/archive\" \"$PROGRAMS\" pages . && sha256sum -c ./*.sha256 && tar xf ./*.tar.gz")?;
 
     sh("mv duet-*-linux archive && archive/install.sh --prefix 'my tools'")?;
@@ -28,6 +30,16 @@ fn the_archive_installs_and_uninstalls_itself() -> Result<()> {
     let damaged = sh("echo >>archive/bin/duet && archive/install.sh --prefix other").err().context("no error")?;
     ensure!(damaged.to_string().contains("the archive is damaged") && !folder.path().join("other").exists());
     Ok(())
+}
+
+#[test]
+#[ignore = "make test-all: needs root"]
+fn the_archive_runs_under_a_real_systemd() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let sh = |script: &str| sh(&format!("cd '{}' && {script}", folder.path().display()));
+    sh(EMPTY_PAGES)?;
+    sh("\"$ROOT/tests/containers/relink\" \"$PROGRAMS\" . && \"$ROOT/packaging/dist/archive\" bin pages .")?;
+    sh("\"$ROOT/tests/containers/boot\" \"$ROOT/tests/containers/archive.sh\" ./*.tar.gz opt").map(drop)
 }
 
 #[test]

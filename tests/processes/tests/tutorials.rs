@@ -37,13 +37,11 @@ fn follow(title: &str) -> Result<()> {
     }
     let mut script = String::from("trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT\n");
     let mut expected = Vec::new();
-    for title in ["Preparation", title] {
-        let section = page.split("\n## ").find(|section| section.starts_with(title)).context("no such section")?;
-        for line in section.split("```").filter_map(|block| block.strip_prefix("console\n")).flat_map(str::lines) {
-            match line.strip_prefix("$ ").or(script.ends_with("\\\n").then_some(line)) {
-                Some(command) => script.extend([command, "\n"]),
-                None => expected.push(line),
-            }
+    let section = page.split("\n## ").find(|section| section.starts_with(title)).context("no such section")?;
+    for line in section.split("```").filter_map(|block| block.strip_prefix("console\n")).flat_map(str::lines) {
+        match line.strip_prefix("$ ") {
+            Some(command) => script.extend([command, "\n"]),
+            None => expected.push(line),
         }
     }
     ensure!(!script.contains("&&"), "bash -e ignores a failure before &&; give each command a line");

@@ -3,29 +3,29 @@
 use std::{fs, time::UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
-use duet_kit::{root, until};
+use duet_kit::{installed, root, until};
 
 use super::Machine;
 
-const DAY_S: i64 = 86_400;
+pub(super) const DAY_S: i64 = 86_400;
 const HTTPS: &str =
     "env -u LD_PRELOAD curl --fail --silent --show-error --cacert node/pki/ca.pem https://$API/v1/ready";
 
 impl Machine {
     /// Sets the clock of the machine ahead of the true time. The first call must come before its programs start.
-    fn set_clock(&self, ahead_s: i64) -> Result<()> {
+    pub(super) fn set_clock(&self, ahead_s: i64) -> Result<()> {
         let source = root().join("tests/processes/tests/http/wrong_clock.c");
         self.run(&format!("[ -e wrong_clock.so ] || cc -shared -fPIC -o wrong_clock.so '{}'", source.display()))?;
         std::os::unix::fs::symlink(ahead_s.to_string(), self.path("clock.new"))?;
         Ok(fs::rename(self.path("clock.new"), self.path("clock"))?)
     }
 
-    fn await_problem(&self, part: &str) -> Result<()> {
+    pub(super) fn await_problem(&self, part: &str) -> Result<()> {
         self.await_status(part, |status| status["problems"].to_string().contains(part)).map(drop)
     }
 }
 
-fn back_to_1970() -> Result<i64> {
+pub(super) fn back_to_1970() -> Result<i64> {
     Ok(60 - UNIX_EPOCH.elapsed()?.as_secs().cast_signed())
 }
 
@@ -42,7 +42,7 @@ fn one_wrong_clock_of_three_stops_no_node_and_is_named() -> Result<()> {
     let certificate = fs::read(c.path("node/pki/node.pem"))?;
 
     c.set_clock(50 * DAY_S)?;
-    a.await_problem("node 3: its clock is 50d ahead of")?;
+    a.await_problem("node 3: its clock is 50 d 0 h ahead of")?;
 
     // By the second clock, all certificates have expired.
     for (ahead_s, side) in [(back_to_1970()?, "behind"), (400 * DAY_S, "ahead of")] {
@@ -98,9 +98,15 @@ fn https_suits_browsers_and_follows_the_advertised_address() -> Result<()> {
     let mut a = Machine::new()?;
     a.set_up("duetd init $LOOPBACK --api-listen $API")?;
     until("HTTPS", || Ok(a.run(HTTPS).is_ok()))?;
-    // Browsers accept Ed25519 neither in the handshake nor in the chain.
-    a.run("openssl s_client -connect $API -sigalgs ecdsa_secp256r1_sha256 -CAfile node/pki/ca.pem -verify_return_error </dev/null")?;
-    a.run("openssl x509 -in node/pki/node.pem -noout -text | grep 'Signature Algorithm: ecdsa-with-SHA256'")?;
+    let [certutil, chromium] =
+        [installed("certutil")?, installed("chromium")?].map(|path| path.display().to_string());
+    a.run(&format!("mkdir -p .pki/nssdb; '{certutil}' -d sql:.pki/nssdb -N --empty-password"))?;
+    a.run(&format!("'{certutil}' -d sql:.pki/nssdb -A -t C,, -n duet -i node/pki/ca.pem"))?;
+    let offline = "--disable-background-networking --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE 127.0.0.1'";
+    let page = a.run(&format!(
+        "CHROMIUM_HOME=$HOME '{chromium}' --headless --no-sandbox {offline} --dump-dom https://$API/v1/ready"
+    ))?;
+    ensure!(page.contains(r#"{"ok":true}"#), "{page}");
 
     a.kill();
     a.run(r#"sed -i 's/^advertise = "127.0.0.1/advertise = "127.0.0.2/' node/duetd.toml"#)?;

@@ -1,6 +1,7 @@
 //! `duetd init`, `duetd join`, invitations, and certificates that renew themselves.
 
 mod access;
+mod advice;
 mod clocks;
 mod growth;
 mod invitations;
@@ -37,6 +38,23 @@ impl Machine {
     fn on(host: &Host) -> Result<Machine> {
         let ports = [Port::claim()?, Port::claim()?, Port::claim()?];
         Ok(Machine { home: TempDir::new()?, network: host.namespace.clone(), ports, daemon: None })
+    }
+
+    /// Starts a cluster of one node as `docs/manual-setup.md` does.
+    fn by_hand() -> Result<Machine> {
+        let mut a = Machine::new()?;
+        let address = a.address();
+        a.run("mkdir node; duet pki init --cluster prod; duet pki issue --node 1; duet pki issue --client ops --role admin")?;
+        let files = "--cacert pki/ca.pem --cert pki/client-ops.pem --key pki/client-ops.key";
+        a.run(&format!("duet context add prod --endpoints {address} {files}; duet context use prod"))?;
+        let config = [
+            format!("node_id = 1\ncluster = 'prod'\nlisten = '{address}'\nhttp = 'off'\ndata_dir = 'data'"),
+            format!("founders = [{{ id = 1, address = '{address}' }}]"),
+            "tls = { ca = '../pki/ca.pem', cert = '../pki/node-1.pem', key = '../pki/node-1.key' }".into(),
+        ];
+        fs::write(a.path("node/duetd.toml"), config.join("\n"))?;
+        a.start()?;
+        Ok(a)
     }
 
     fn path(&self, name: &str) -> PathBuf {
