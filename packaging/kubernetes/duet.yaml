@@ -10,7 +10,7 @@ metadata:
     app.kubernetes.io/component: node
 spec:
   maxUnavailable: 1
-  # Otherwise pods that crash could never get a corrected setting.
+  # A pod without a majority is not ready, but still serves eventual namespaces, and may have the only copy of a write.
   unhealthyPodEvictionPolicy: IfHealthyBudget
   selector:
     matchLabels:

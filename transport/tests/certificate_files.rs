@@ -311,7 +311,7 @@ fn openssl_reads_our_keys() {
     for (name, key) in [("ca.key", ca.key()), ("node.key", node.key)] {
         fs::write(dir.path().join(name), &key).unwrap();
         // Version 1 of PKCS #8. OpenSSL 3.0 cannot read version 2.
-        assert_eq!(der(&key)[..5], [0x30, 0x2e, 2, 1, 0]);
+        assert_eq!(der(&key)[3..6], [2, 1, 0]);
         openssl(dir.path(), &format!("pkey -in {name} -noout"));
     }
 }
