@@ -309,6 +309,12 @@ pub(crate) struct Watch {
     /// Begin with the keys that exist
     #[arg(long)]
     pub(crate) snapshot: bool,
+    /// Follow the copy of any member, also of one that is cut off
+    #[arg(long)]
+    pub(crate) local: bool,
+    /// Follow one node's copy together with the deferred writes that wait there
+    #[arg(long)]
+    pub(crate) deferred: bool,
     /// Continue after this cursor, which the events in JSON contain
     #[arg(long, value_name = "CURSOR", conflicts_with = "snapshot")]
     pub(crate) from: Option<WatchCursor>,
@@ -423,6 +429,8 @@ pub(crate) struct Scan {
     /// Begin with the last key; this reads the whole range
     #[arg(long)]
     pub(crate) reverse: bool,
+    #[command(flatten)]
+    pub(crate) with_deferred: WithDeferred,
     #[command(flatten)]
     pub(crate) reading: Reading,
 }

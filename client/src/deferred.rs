@@ -1,17 +1,23 @@
 //! Deferred writes: a strong namespace accepts work without its quorum.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
 
 use duet_proto::{
     Action, ActionResult, BatchResult, Error, NodeId, Op, Outcome, TypedAction,
-    deferred::{DeferredWrite, OutboxRequest, Ticket},
+    deferred::{DeferredWrite, Fate, OutboxPage, OutboxRequest, Ticket},
 };
 use futures::future::join_all;
+use tokio::time::{Instant, sleep};
 
 use crate::{Batch, ClientError, Namespace};
 
 /// The number of writes that one request lists.
 const PAGE: u32 = 1000;
+/// The pause between two looks for news.
+const LOOK: Duration = Duration::from_millis(250);
 
 /// The result of [`Batch::run_or_defer`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,8 +46,8 @@ impl Batch {
     /// ```
     ///
     /// # Errors
-    /// As [`Batch::run`]. `Unsupported` for a lease, the delete of a range, or a change that runs if a condition fails, also with a quorum.
-    /// `CompareFailed` if the batch would be deferred, but a condition fails on the data that the node has.
+    /// As [`Batch::run`]. `Unsupported` for a lease or the delete of a range, also with a quorum. `CompareFailed` if the batch would
+    /// be deferred, but a condition fails on the data that the node has, and the batch has no changes for that case.
     pub async fn run_or_defer(self) -> Result<Submitted, ClientError> {
         let (namespace, op) = self.into_op();
         match namespace.handle.run_or_defer(op).await?.outcome {
@@ -58,8 +64,10 @@ pub struct DeferredWrites {
     namespace: Namespace,
     only_refused: bool,
     from: Ticket,
-    /// The nodes that have more writes, each with the next number. `None` before the first request.
-    rest: Option<VecDeque<Ticket>>,
+    /// The first numbers of single nodes.
+    starts: BTreeMap<NodeId, u64>,
+    /// The next tickets, each with the node to ask for it. `None` before the first request.
+    rest: Option<VecDeque<(Ticket, NodeId)>>,
     fetched: VecDeque<DeferredWrite>,
     silent: BTreeMap<NodeId, ClientError>,
 }
@@ -101,7 +109,7 @@ impl DeferredWrites {
         Ok(all)
     }
 
-    /// Returns the nodes that have not answered, each with the reason. Their writes are missing from the list.
+    /// Returns the nodes that have not answered, each with the reason. Their waiting writes are missing from the list.
     #[must_use]
     pub fn silent(&self) -> &BTreeMap<NodeId, ClientError> {
         &self.silent
@@ -113,9 +121,9 @@ impl DeferredWrites {
             self.rest = Some(self.find_outboxes().await?);
             return Ok(true);
         };
-        let Some(next) = rest.front_mut() else { return Ok(false) };
+        let Some((next, asked)) = rest.front_mut() else { return Ok(false) };
         let request = OutboxRequest::List { from: next.number, limit: PAGE, only_refused: self.only_refused };
-        let page = self.namespace.handle.outbox(next.node, request).await?;
+        let page = self.namespace.handle.outbox(*asked, next.node, request).await?;
         match page.next {
             Some(number) => next.number = number,
             None => drop(rest.pop_front()),
@@ -125,36 +133,111 @@ impl DeferredWrites {
     }
 
     /// Asks all nodes at once whether they have writes. An outbox outlives the replica of its node.
-    async fn find_outboxes(&mut self) -> Result<VecDeque<Ticket>, ClientError> {
+    async fn find_outboxes(&mut self) -> Result<VecDeque<(Ticket, NodeId)>, ClientError> {
         let cluster = &self.namespace.handle.cluster;
         let topology = cluster.topology().await?;
-        let started = topology.nodes.iter().filter(|node| node.boot.0 > 0 && node.id >= self.from.node);
-        let firsts = Vec::from_iter(started.map(|node| self.from.max(Ticket { node: node.id, number: 0 })));
+        let first =
+            |node: NodeId| self.from.max(Ticket { node, number: self.starts.get(&node).copied().unwrap_or(0) });
+        let started = Vec::from_iter(topology.nodes.iter().filter(|node| node.boot.0 > 0).map(|node| node.id));
 
         let brief = self.namespace.timeout(cluster.options().status_patience);
-        let probe = |first: &Ticket| {
-            let request = OutboxRequest::List { from: first.number, limit: 1, only_refused: self.only_refused };
-            brief.handle.outbox(first.node, request)
+        let probe = async |node: NodeId| {
+            let request = OutboxRequest::List { from: first(node).number, limit: 1, only_refused: self.only_refused };
+            brief.handle.outbox(node, node, request).await
         };
-        let answers = join_all(firsts.iter().map(probe)).await;
-        let mut outboxes = VecDeque::new();
-        for (first, answer) in firsts.into_iter().zip(answers) {
+        let answers = join_all(started.iter().copied().map(probe)).await;
+        let mut outboxes = BTreeMap::new();
+        let mut answering = BTreeSet::new();
+        let mut silent = BTreeMap::new();
+        for (node, answer) in started.into_iter().zip(answers) {
             match answer {
-                Ok(page) if page.writes.is_empty() && page.next.is_none() => {}
-                Ok(_) => outboxes.push_back(first),
+                Ok(page) => {
+                    answering.insert(node);
+                    outboxes.extend((!page.writes.is_empty() || page.next.is_some()).then_some((node, node)));
+                }
                 Err(error) if error.cluster().is_some() && error.class() == crate::Class::Caller => {
                     return Err(error);
                 }
-                Err(error) => drop(self.silent.insert(first.node, error)),
+                Err(error) => drop(silent.insert(node, error)),
             }
         }
+
+        // The replicas have the refusals of nodes that are silent or lost.
+        let members = topology
+            .namespaces
+            .iter()
+            .filter(|info| info.name == *self.namespace.name())
+            .flat_map(|info| &info.members);
+        if let Some(member) = members.copied().find(|member| answering.contains(member))
+            && let Ok(page) = brief.handle.outbox(member, member, OutboxRequest::Owners).await
+        {
+            outboxes.extend(
+                page.summary.owners.into_iter().filter(|node| !answering.contains(node)).map(|node| (node, member)),
+            );
+        }
+
+        silent.retain(|node, _| *node >= self.from.node);
+        let outboxes =
+            outboxes.split_off(&self.from.node).into_iter().map(|(node, asked)| (first(node), asked)).collect();
+        self.silent = silent;
         Ok(outboxes)
+    }
+}
+
+/// The refused writes of a namespace: first those that are listed, and then each new one.
+#[derive(Debug)]
+pub struct Refusals {
+    listed: DeferredWrites,
+    /// The last refusal of each node that was returned.
+    seen: BTreeMap<NodeId, u64>,
+}
+
+impl Refusals {
+    /// Leaves out the refusals of a node up to a ticket. A node refuses its writes in the order of their tickets.
+    #[must_use]
+    pub fn after(mut self, ticket: Ticket) -> Refusals {
+        self.seen.insert(ticket.node, ticket.number);
+        self.look_again();
+        self
+    }
+
+    /// Waits for the next refusal. It is safe to cancel, and outlasts outages.
+    ///
+    /// # Errors
+    /// [`ClientError`], unless a retry may help.
+    pub async fn next(&mut self) -> Result<DeferredWrite, ClientError> {
+        loop {
+            match self.listed.next().await {
+                Some(Ok(write)) => {
+                    self.seen.insert(write.ticket.node, write.ticket.number);
+                    return Ok(write);
+                }
+                Some(Err(error)) if error.class() != crate::Class::Retry => return Err(error),
+                _ => {
+                    self.look_again();
+                    sleep(LOOK).await;
+                }
+            }
+        }
+    }
+
+    /// Returns a refusal that is at hand without a request.
+    pub fn try_next(&mut self) -> Option<DeferredWrite> {
+        let write = self.listed.fetched.pop_front()?;
+        self.seen.insert(write.ticket.node, write.ticket.number);
+        Some(write)
+    }
+
+    fn look_again(&mut self) {
+        self.listed.starts = self.seen.iter().map(|(node, number)| (*node, number.saturating_add(1))).collect();
+        self.listed.rest = None;
     }
 }
 
 /// Returns the batch of a write, with an id for each addition.
 fn repeatable(write: &DeferredWrite) -> Op {
     let mut intent = write.intent.clone();
+    intent.otherwise.clear();
     for (at, change) in intent.changes.iter_mut().enumerate() {
         if let Action::Typed(TypedAction::Add(element, amount)) = change {
             let id = format!("deferred/{}/{}/{at}", write.ticket, write.deferred_ms);
@@ -165,7 +248,7 @@ fn repeatable(write: &DeferredWrite) -> Op {
 }
 
 impl Namespace {
-    /// Returns a handle that reads one node's copy together with the writes that wait there. It reads single keys and elements.
+    /// Returns a handle that reads one node's copy together with the writes that wait there. That holds for lists, watches and mirrors, too.
     /// A value that a waiting write has changed has no version yet.
     #[must_use]
     pub fn with_deferred(&self) -> Namespace {
@@ -181,6 +264,7 @@ impl Namespace {
             namespace: self.clone(),
             only_refused: false,
             from: Ticket { node: NodeId(0), number: 0 },
+            starts: BTreeMap::new(),
             rest: None,
             fetched: VecDeque::new(),
             silent: BTreeMap::new(),
@@ -192,7 +276,61 @@ impl Namespace {
     /// # Errors
     /// [`ClientError`], also if the node of the ticket does not answer. `Denied` if the client may not read the keys of the write.
     pub async fn deferred_write(&self, ticket: Ticket) -> Result<Option<DeferredWrite>, ClientError> {
-        Ok(self.handle.outbox(ticket.node, OutboxRequest::Find(ticket.number)).await?.writes.pop())
+        Ok(self.fate(ticket).await?.and_then(Fate::into_write))
+    }
+
+    /// Returns what has become of a ticket, or `None` if its node has given out no such ticket.
+    ///
+    /// # Errors
+    /// As [`Namespace::deferred_write`]. If the node of the ticket is silent or lost, only a refusal can be told.
+    pub async fn fate(&self, ticket: Ticket) -> Result<Option<Fate>, ClientError> {
+        let request = OutboxRequest::Find(ticket.number);
+        match self.handle.outbox(ticket.node, ticket.node, request).await {
+            Err(error) if error.class() == crate::Class::Retry || error.code() == "node_not_found" => {
+                self.ask_replicas(ticket.node, request).await.and_then(OutboxPage::into_fate).map(Some).ok_or(error)
+            }
+            page => Ok(page?.into_fate()),
+        }
+    }
+
+    /// Waits until a ticket is decided, and returns its fate. After `patience`, that is [`Fate::Waiting`].
+    ///
+    /// # Errors
+    /// As [`Namespace::fate`].
+    pub async fn await_fate(&self, ticket: Ticket, patience: Duration) -> Result<Option<Fate>, ClientError> {
+        let began = Instant::now();
+        loop {
+            let fate = self.fate(ticket).await;
+            let may_change = match &fate {
+                Ok(fate) => matches!(fate, Some(Fate::Waiting(_))),
+                Err(error) => error.class() == crate::Class::Retry,
+            };
+            let left = patience.saturating_sub(began.elapsed());
+            if !may_change || left.is_zero() {
+                return fate;
+            }
+            sleep(LOOK.min(left)).await;
+        }
+    }
+
+    /// Follows the refused writes of all nodes, as far as the client may read their keys.
+    #[must_use]
+    pub fn refusals(&self) -> Refusals {
+        Refusals { listed: self.deferred().only_refused(), seen: BTreeMap::new() }
+    }
+
+    /// Asks the members for the copied refusals of another node. Returns the first answer.
+    async fn ask_replicas(&self, of: NodeId, request: OutboxRequest) -> Option<OutboxPage> {
+        let cluster = &self.handle.cluster;
+        let topology = cluster.topology().await.ok()?;
+        let brief = self.timeout(cluster.options().status_patience);
+        let info = topology.namespaces.iter().find(|info| info.name == *self.name())?;
+        for member in info.members.iter().filter(|member| **member != of) {
+            if let Ok(page) = brief.handle.outbox(*member, of, request).await {
+                return Some(page);
+            }
+        }
+        None
     }
 
     /// Runs a refused write as an ordinary one of this client, and dismisses it. It replaces the present values, and its TTLs begin now.
@@ -215,8 +353,8 @@ impl Namespace {
         if let Some(ActionResult::If { held: false }) = result.results.first() {
             return Err(Error::CompareFailed { found: None }.into());
         }
-        match self.dismiss_deferred(ticket).await {
-            Ok(()) => Ok(result),
+        match self.ask_to_dismiss(ticket.node, OutboxRequest::DismissAsRun(ticket.number)).await {
+            Ok(_) => Ok(result),
             Err(error) => {
                 let why = format!("the write has run, but may still be listed; dismiss {ticket}: {error}");
                 Err(Error::OutcomeUnknown { why }.into())
@@ -229,6 +367,28 @@ impl Namespace {
     /// # Errors
     /// [`ClientError`]; `InvalidRequest` if the write still waits.
     pub async fn dismiss_deferred(&self, ticket: Ticket) -> Result<(), ClientError> {
-        self.handle.outbox(ticket.node, OutboxRequest::Dismiss(ticket.number)).await.map(drop)
+        self.ask_to_dismiss(ticket.node, OutboxRequest::Dismiss(ticket.number)).await.map(drop)
+    }
+
+    /// Deletes the refused writes of one node from a ticket up to a number, as far as the client may. Returns how many they were.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn dismiss_deferred_range(&self, first: Ticket, last: u64) -> Result<u64, ClientError> {
+        let mut dismissed = 0;
+        let mut next = Some(first.number);
+        while let Some(from) = next {
+            let page = self.ask_to_dismiss(first.node, OutboxRequest::DismissRange { from, to: last }).await?;
+            dismissed += page.summary.dismissed;
+            next = page.next;
+        }
+        Ok(dismissed)
+    }
+
+    async fn ask_to_dismiss(&self, of: NodeId, request: OutboxRequest) -> Result<OutboxPage, ClientError> {
+        match self.handle.outbox(of, of, request).await {
+            Err(error) if error.code() == "node_not_found" => self.ask_replicas(of, request).await.ok_or(error),
+            page => page,
+        }
     }
 }

@@ -120,8 +120,8 @@ pub use builder::Builder;
 pub use bytes::Bytes;
 pub use client::{Client, ClusterStatus, NodeReport};
 pub use conflicts::Conflicts;
-pub use deferred::{DeferredWrites, Submitted};
-pub use duet_proto::deferred::{DeferredWrite, Intent, InvalidTicket, Refusal, Ticket};
+pub use deferred::{DeferredWrites, Refusals, Submitted};
+pub use duet_proto::deferred::{Cause, DeferredWrite, Failed, Fate, Intent, InvalidTicket, Refusal, Ticket};
 pub use duet_proto::{
     ActionResult, Age, Amount, Answered, Attributes, Balance, BaseInfo, BatchResult, BlockedMove, Boot, Build,
     Certificate, CertificateEnd, CertificateStatus, Change, Check, Class, Cleared, ClockFault, ClusterName, Conflict,

@@ -11,8 +11,8 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use duet_proto::{
-    Class, Cleared, ElementChange, Entry, Epoch, Error, Hlc, Item, KeyChange, KeyRange, NodeId, Op, Outcome, Token,
-    Watch, WatchEvent, WatchPage, WatchPosition, WatchStart, frame, limits,
+    Age, Class, Cleared, ElementChange, Entry, Epoch, Error, Hlc, Item, KeyChange, KeyRange, NodeId, Op, Outcome,
+    Token, Watch, WatchEvent, WatchPage, WatchPosition, WatchStart, frame, limits,
 };
 use futures::{FutureExt, Stream, future::BoxFuture};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
@@ -183,6 +183,7 @@ impl NewWatch {
             ready: VecDeque::new(),
             passed: None,
             confirmed: Instant::now(),
+            age: Age::Current,
             next: Next::Fetch,
         };
         changes.take(answer)?;
@@ -208,12 +209,13 @@ pub struct Changes {
     /// The position after all events that were returned.
     passed: Option<duet_proto::WatchCursor>,
     confirmed: Instant,
+    age: Age,
     next: Next,
 }
 
 enum Next {
     Fetch,
-    Fetching(BoxFuture<'static, Result<WatchPage, ClientError>>),
+    Fetching(BoxFuture<'static, Result<(WatchPage, Age), ClientError>>),
     Done,
 }
 
@@ -240,6 +242,13 @@ impl Changes {
     #[must_use]
     pub fn confirmed(&self) -> std::time::Instant {
         self.confirmed.into_std()
+    }
+
+    /// Returns the age that the member's copy had at that time. It is [`Age::Current`] unless a local watch uses a member that is
+    /// cut off.
+    #[must_use]
+    pub fn age(&self) -> Age {
+        self.age
     }
 
     /// Waits for the next events, and returns all that have arrived together.
@@ -279,8 +288,8 @@ impl Changes {
     }
 
     /// Takes an answer of the cluster.
-    fn take(&mut self, page: Result<WatchPage, ClientError>) -> Result<(), ClientError> {
-        let page = match page {
+    fn take(&mut self, page: Result<(WatchPage, Age), ClientError>) -> Result<(), ClientError> {
+        let (page, age) = match page {
             Err(ClientError::Cluster(Error::Compacted { .. })) if self.restarts => {
                 self.ready.push_back(Event::Restarted);
                 self.watch.start = WatchStart::Snapshot;
@@ -289,6 +298,7 @@ impl Changes {
             page => page?,
         };
         self.confirmed = Instant::now();
+        self.age = age;
         let begins = matches!(&self.watch.start, WatchStart::Snapshot)
             || matches!(&self.watch.start, WatchStart::After(cursor) if cursor.scanned.is_some());
         if let WatchPosition::Frontier(Token { epoch, .. }) = &page.next.place
@@ -343,15 +353,16 @@ fn request(watch: Watch, types: bool) -> Op {
     if types { Op::WatchAll(Box::new(watch)) } else { Op::Watch(Box::new(watch)) }
 }
 
-async fn fetch(namespace: &Namespace, watch: Op) -> Result<WatchPage, ClientError> {
-    match namespace.call(watch).await? {
-        Outcome::Watched(page) => Ok(*page),
+async fn fetch(namespace: &Namespace, watch: Op) -> Result<(WatchPage, Age), ClientError> {
+    let answer = namespace.handle.run(watch).await?;
+    match answer.outcome {
+        Outcome::Watched(page) => Ok((*page, answer.meta.age)),
         other => Err(namespace.unexpected(&other)),
     }
 }
 
 /// Asks until the cluster answers, as a watch outlives every outage.
-async fn follow(namespace: &Namespace, watch: Op) -> Result<WatchPage, ClientError> {
+async fn follow(namespace: &Namespace, watch: Op) -> Result<(WatchPage, Age), ClientError> {
     let mut round = 0;
     loop {
         match fetch(namespace, watch.clone()).await {

@@ -518,7 +518,7 @@ impl Node {
                 .map(|why| Problem { stops_writes: false, ..Problem::new(Memory, why) }),
             clocks::problem(&inner.clock),
         ];
-        found.into_iter().flatten().collect()
+        found.into_iter().flatten().chain(inner.router.stalled_replays()).collect()
     }
 
     fn check(&self, matters: fn(&Problem) -> bool) -> Result<(), String> {

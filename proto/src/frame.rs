@@ -97,6 +97,16 @@ pub fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
     }
 }
 
+/// Decodes a message, and a second one that may follow it.
+///
+/// # Errors
+/// As [`decode`].
+pub fn decode_with_tail<T: DeserializeOwned, U: DeserializeOwned>(body: &[u8]) -> Result<(T, Option<U>), Error> {
+    let (message, tail) =
+        postcard::take_from_bytes(body).map_err(|error| Error::Malformed { why: error.to_string() })?;
+    Ok((message, if tail.is_empty() { None } else { Some(decode(tail)?) }))
+}
+
 /// Returns the id of a request whose other fields cannot be read, so that the error reaches its
 /// sender.
 #[must_use]

@@ -20,4 +20,6 @@ pub struct LocalNamespace {
     pub mode: Mode,
     /// Whether it keeps a history while it is strong.
     pub history: bool,
+    /// Whether the node has a replica, or deferred writes that later ones must not overtake.
+    pub has_outbox: bool,
 }

@@ -39,7 +39,7 @@ impl Outcome {
                 }
             }
             Outcome::Listed(page) => page.lines.iter_mut().for_each(|line| rows.line(line)),
-            Outcome::Written(_) | Outcome::Lease { .. } | Outcome::Deferred(_) => {}
+            Outcome::Written(_) | Outcome::Lease { .. } | Outcome::Deferred(_) | Outcome::Fresh(_) => {}
         }
     }
 

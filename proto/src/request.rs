@@ -150,6 +150,9 @@ pub enum Query {
     Report,
     /// The deferred writes of a namespace on the node.
     Outbox(NamespaceName, OutboxRequest),
+    /// The same with all details, for the tickets of a node. Another node than that one answers from its replica, which has
+    /// only the refusals.
+    Tickets(NamespaceName, NodeId, OutboxRequest),
 }
 
 /// An operation on the data of a namespace.

@@ -9,7 +9,7 @@ use crate::{
     NamespacePolicy, NamespaceSettings, NodeFacts, NodeId, NodeReport, NodeStatus, PeerStatus, Placement, Problem,
     RecentClient, RecentRequests, Retention, Safeguards, Stamp, Storage, SwitchInfo, Token, Ungranted, UpgradeInfo,
     Usage, WatchPage, Whoami,
-    deferred::{OutboxPage, Ticket},
+    deferred::{DetailedPage, FreshResults, OutboxPage, Ticket},
     recovery::Inventory,
     snapshot::SnapshotAnswer,
     tagged::tagged,
@@ -104,6 +104,8 @@ pub enum Response {
     Enrolments(Box<crate::enrolment::Enrolments>),
     /// To `ListLateHolders`.
     LateHolders(Vec<NodeId>),
+    /// To `Tickets`.
+    Tickets(Box<DetailedPage>),
 }
 
 /// Returns a function that takes the content from a [`Response`] of one kind, such as `content!(Status)`.
@@ -201,6 +203,9 @@ pub enum Outcome {
     Deferred(Ticket),
     /// A page of a list of keys.
     Listed(Box<KeyPage>),
+    /// To a `Replay` of fresh writes. It never leaves its node.
+    #[serde(skip)]
+    Fresh(Box<FreshResults>),
 }
 
 /// The result of a transaction.

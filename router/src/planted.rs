@@ -132,6 +132,16 @@ pub enum Planted {
     ReplaysIgnoreMark,
     /// Lets a deferred write replace a value that its node has not seen.
     ReplaysWithoutConditions,
+    /// Lets a deferred write replace each value that equals the one that its node has shown.
+    ValuesAreIdentities,
+    /// Takes a value for expired although it was deleted before its time.
+    AbsenceIsExpiry,
+    /// Lets the mark of another cluster's outbox cover the writes of this one.
+    MarksOfAnyDisk,
+    /// Runs a write before the waiting ones if the node may not defer it.
+    OvertakesOutbox,
+    /// Defers a fresh write whose answer is lost under a new number.
+    FreshWritesRenumbered,
     /// Deletes a refused write as if it had run.
     RefusalsForgotten,
     /// Gives out a ticket before its write is durable.

@@ -127,12 +127,37 @@ impl Router {
         outbox::write(&self.serving, user, request, self.call(request, deadline), deadline).await
     }
 
-    /// Lists or dismisses deferred writes. The caller checks the permissions.
+    /// Lists or dismisses the deferred writes of a node. The caller checks the permissions.
     ///
     /// # Errors
     /// If the store cannot be read, or the write to dismiss still waits.
-    pub async fn outbox(&self, name: &NamespaceName, request: OutboxRequest) -> Result<OutboxPage, Error> {
-        outbox::answer(&self.serving, name, request).await
+    pub async fn outbox(
+        &self,
+        name: &NamespaceName,
+        node: NodeId,
+        request: OutboxRequest,
+    ) -> Result<OutboxPage, Error> {
+        outbox::answer(&self.serving, name, node, request).await
+    }
+
+    /// Adds an entry to the audit log for a change outside the catalog.
+    ///
+    /// # Errors
+    /// If the catalog has no quorum.
+    pub async fn audit(&self, event: duet_proto::audit::AuditEvent, deadline: Instant) -> Result<(), Error> {
+        self.cluster.catalog.commit(crate::cluster::audit::entries(&[event]), deadline).await.map(drop)
+    }
+
+    /// Returns the number of deferred writes that wait on this node.
+    #[must_use]
+    pub fn deferred_writes(&self, name: &NamespaceName) -> u64 {
+        self.serving.deferred_writes(name)
+    }
+
+    /// Returns the replays of deferred writes that make no progress.
+    #[must_use]
+    pub fn stalled_replays(&self) -> Vec<duet_proto::Problem> {
+        outbox::problems(&self.serving)
     }
 
     /// Returns the outboxes that have writes, or would get some without a quorum.
@@ -483,6 +508,12 @@ impl Router {
             plan::advice::replace(&self.view(), me)
         );
         system_group::refuse(&self.cluster, why).await
+    }
+
+    /// Records on the disk that most nodes have continued from earlier disks. Returns the reason for the operator.
+    pub async fn refuse_outvoted(&self) -> Error {
+        let advice = plan::advice::replace(&self.view(), self.cluster.config.me);
+        system_group::refuse(&self.cluster, format!("{}. {advice}", plan::advice::OUTVOTED)).await
     }
 
     /// Records on the disk that the cluster has continued without this node. Returns the reason for the operator.

@@ -22,6 +22,7 @@ pub(crate) struct Problem {
     detail: String,
     /// The ticket of a deferred write. The answer is then no error.
     ticket: Option<Ticket>,
+    state: Option<&'static str>,
 }
 
 /// An error, as in RFC 9457.
@@ -36,6 +37,9 @@ pub(crate) struct Details {
     /// `retry`, `caller`, `fatal`, or `unknown` if the write may have run.
     #[schema(value_type = String)]
     class: Class,
+    /// For a ticket that has left the list: `booked` or `dismissed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<&'static str>,
 }
 
 impl Problem {
@@ -45,12 +49,17 @@ impl Problem {
 
     /// Returns an error of a request that is wrong.
     pub(crate) fn new(status: StatusCode, code: &'static str, detail: impl ToString) -> Problem {
-        Problem { status, code, class: Class::Caller, detail: detail.to_string(), ticket: None }
+        Problem { status, code, class: Class::Caller, detail: detail.to_string(), ticket: None, state: None }
     }
 
     /// Ends a handler whose write was deferred, so that it cannot answer as if the write had run.
     pub(crate) fn deferred(ticket: Ticket) -> Problem {
         Problem { ticket: Some(ticket), ..Problem::new(StatusCode::ACCEPTED, "deferred", ticket) }
+    }
+
+    /// Adds the fate of a ticket.
+    pub(crate) fn with_state(self, state: Option<&'static str>) -> Problem {
+        Problem { state, ..self }
     }
 
     pub(crate) fn invalid(detail: impl ToString) -> Problem {
@@ -71,10 +80,11 @@ impl Problem {
     }
 
     pub(crate) fn document(&self) -> String {
-        let &Problem { status, code, class, ref detail, .. } = self;
+        let &Problem { status, code, class, ref detail, state, .. } = self;
         let detail = detail[..detail.floor_char_boundary(DETAIL_BYTES)].to_owned();
         let title = status.canonical_reason().unwrap_or_default();
-        serde_json::to_string(&Details { title, status: status.as_u16(), detail, code, class }).unwrap_or_default()
+        serde_json::to_string(&Details { title, status: status.as_u16(), detail, code, class, state })
+            .unwrap_or_default()
     }
 }
 
@@ -107,7 +117,14 @@ impl<E: Into<ClientError>> From<E> for Problem {
             (Some(Error::TooLarge { .. }), _) => StatusCode::PAYLOAD_TOO_LARGE,
             (_, Class::Caller) => StatusCode::BAD_REQUEST,
         };
-        Problem { status, code: error.code(), class: error.class(), detail: error.to_string(), ticket: None }
+        Problem {
+            status,
+            code: error.code(),
+            class: error.class(),
+            detail: error.to_string(),
+            ticket: None,
+            state: None,
+        }
     }
 }
 

@@ -71,9 +71,9 @@ pub(crate) static ROUTES: &[Route] = &[
 
     // Plain keys.
     route!(GET "/v1/ns/{namespace}/keys", lists::keys, "Lists plain keys in order")
-        .takes(&[READ, PAGE, RANGE, "keys_only reverse after folders"]).answers(StatusCode::OK, &[json::<lists::Page>()]),
+        .takes(&[READ, PAGE, RANGE, "keys_only reverse after folders deferred typed"]).answers(StatusCode::OK, &[json::<lists::Page>()]),
     route!(GET "/v1/ns/{namespace}/count", lists::count, "Counts plain keys")
-        .takes(&[READ, RANGE, "cursor"]).answers(StatusCode::OK, &[json::<lists::Count>()]),
+        .takes(&[READ, RANGE, "cursor deferred typed"]).answers(StatusCode::OK, &[json::<lists::Count>()]),
     route!(GET "/v1/ns/{namespace}/keys/{key}", keys::get, "Reads a value")
         .takes(&[READ, "deferred If-Match If-None-Match"]).answers(StatusCode::OK, &[Bytes]),
     route!(PUT "/v1/ns/{namespace}/keys/{key}", keys::put, "Writes a value")
@@ -89,11 +89,11 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(POST "/v1/ns/{namespace}/batch", batch::run, "Runs a batch or a transaction")
         .takes(&[WRITE, "freshness deferred"]).body(json::<batch::Batch>()).answers(StatusCode::OK, &[json::<batch::BatchResult>()]),
     route!(GET "/v1/ns/{namespace}/watch", watch::follow, "Follows changes")
-        .takes(&[RANGE, "Duet-Session Last-Event-ID key present previous"]).answers(StatusCode::OK, &[Events]),
+        .takes(&[RANGE, "Duet-Session Last-Event-ID key present previous local deferred Duet-Node"]).answers(StatusCode::OK, &[Events]),
 
     // Counters, sets and maps.
     route!(GET "/v1/ns/{namespace}/elements", lists::elements, "Lists counters, members and fields in order")
-        .takes(&[READ, PAGE, RANGE, "key keys_only"]).answers(StatusCode::OK, &[json::<lists::Page>()]),
+        .takes(&[READ, PAGE, RANGE, "key keys_only deferred"]).answers(StatusCode::OK, &[json::<lists::Page>()]),
     route!(GET "/v1/ns/{namespace}/counters/{key}", typed::get, "Reads a counter")
         .takes(&[READ, "deferred"]).answers(StatusCode::OK, &[Number]),
     route!(PUT "/v1/ns/{namespace}/counters/{key}", typed::put, "Sets a counter")
@@ -134,6 +134,10 @@ pub(crate) static ROUTES: &[Route] = &[
         .takes(&[PAGE, "refused"]).answers(StatusCode::OK, &[json::<deferred::DeferredWrites>()]),
     route!(GET "/v1/ns/{namespace}/deferred/{ticket}", deferred::show, "Shows a deferred write, unless it has run or was dismissed")
         .answers(StatusCode::OK, &[json::<deferred::DeferredWrite>()]),
+    route!(GET "/v1/ns/{namespace}/tickets/{ticket}", deferred::fate, "Shows what has become of a ticket, or waits for that")
+        .takes(&["wait"]).answers(StatusCode::OK, &[json::<deferred::TicketFate>()]),
+    route!(GET "/v1/ns/{namespace}/refusals", deferred::refusals, "Waits for the next refused writes")
+        .takes(&["since wait"]).answers(StatusCode::OK, &[json::<deferred::Refusals>()]),
     route!(POST "/v1/ns/{namespace}/deferred/{ticket}", deferred::run_again, "Runs a refused write on the present values, and dismisses it")
         .takes(&["Duet-Session"]).answers(StatusCode::NO_CONTENT, &[Version]),
     route!(DELETE "/v1/ns/{namespace}/deferred/{ticket}", deferred::dismiss, "Removes a refused write from the list"),

@@ -11,6 +11,15 @@ pub(crate) struct Deferred {
     /// List only the refused writes
     #[arg(long, group = "action")]
     pub(crate) refused: bool,
+    /// List the refused writes, and then each new one, until Ctrl-C
+    #[arg(long, group = "action")]
+    pub(crate) follow: bool,
+    /// Show the fate of this write: waiting, booked, refused or dismissed
+    #[arg(long, value_name = "TICKET", group = "action")]
+    pub(crate) fate: Option<Ticket>,
+    /// With --fate, wait until the write is decided
+    #[arg(long, requires = "fate")]
+    pub(crate) wait: bool,
     /// Run this refused write as an ordinary one; the exit code is 4 if its condition does not hold
     #[arg(long, value_name = "TICKET", group = "action")]
     pub(crate) run_again: Option<Ticket>,

@@ -119,6 +119,8 @@ pub(crate) enum Set {
         #[command(flatten)]
         of: Target,
         #[command(flatten)]
+        with_deferred: WithDeferred,
+        #[command(flatten)]
         reading: Reading,
     },
     /// List the members in order
@@ -131,6 +133,8 @@ pub(crate) enum Set {
         /// Maximum number of members to print
         #[arg(long, default_value_t = 1000)]
         limit: u64,
+        #[command(flatten)]
+        with_deferred: WithDeferred,
         #[command(flatten)]
         reading: Reading,
     },
@@ -172,6 +176,8 @@ pub(crate) enum Map {
     Size {
         #[command(flatten)]
         of: Target,
+        #[command(flatten)]
+        with_deferred: WithDeferred,
         #[command(flatten)]
         reading: Reading,
     },

@@ -14,7 +14,7 @@ use crate::args::Scan;
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, args: &Scan, printer: Printer) -> Result<(), Failure> {
-    let namespace = args.reading.open(client, &args.namespace).await?;
+    let namespace = args.with_deferred.open(&args.reading, client, &args.namespace).await?;
     let range = args.range.resolve()?;
     let list = namespace.list(range.clone()).with_types();
     if args.count {

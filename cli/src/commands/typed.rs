@@ -52,8 +52,9 @@ pub(super) async fn expire(client: &Client, args: &Expire, printer: Printer) -> 
 /// Runs `duet set`.
 pub(super) async fn set(client: &Client, args: &Set, printer: Printer) -> Result<(), Failure> {
     let namespace = match args {
-        Set::Has { of, reading, with_deferred, .. } => with_deferred.open(reading, client, &of.namespace).await?,
-        Set::Size { of, reading } | Set::List { of, reading, .. } => reading.open(client, &of.namespace).await?,
+        Set::Has { of, reading, with_deferred, .. }
+        | Set::Size { of, reading, with_deferred }
+        | Set::List { of, reading, with_deferred, .. } => with_deferred.open(reading, client, &of.namespace).await?,
         Set::Add { of, writing, .. } | Set::Remove { of, writing, .. } => writing.open(client, &of.namespace)?,
     };
     let done = run_set(Value::new(namespace.clone(), args.target(), printer)?, args, printer).await;
@@ -114,8 +115,9 @@ async fn run_set(value: Value<'_>, args: &Set, printer: Printer) -> Result<(), F
 /// Runs `duet map`.
 pub(super) async fn map(client: &Client, args: &Map, printer: Printer) -> Result<(), Failure> {
     let namespace = match args {
-        Map::Get { of, reading, with_deferred, .. } => with_deferred.open(reading, client, &of.namespace).await?,
-        Map::Size { of, reading } => reading.open(client, &of.namespace).await?,
+        Map::Get { of, reading, with_deferred, .. } | Map::Size { of, reading, with_deferred } => {
+            with_deferred.open(reading, client, &of.namespace).await?
+        }
         Map::Set { of, writing, .. } | Map::Add { of, writing, .. } | Map::Remove { of, writing, .. } => {
             writing.open(client, &of.namespace)?
         }
@@ -141,9 +143,6 @@ async fn run_map(value: Value<'_>, args: &Map, printer: Printer) -> Result<(), F
         Map::Add { field, addition, .. } => value.add(value.element(Kind::Map, field)?, addition).await,
         Map::Size { .. } => value.print_size(map.size().await?),
         Map::Remove { fields, deferring, .. } => value.remove(Kind::Map, fields, *deferring).await,
-        Map::Get { fields, with_deferred, .. } if fields.is_empty() && with_deferred.deferred => {
-            Err(Failure::usage("--deferred reads single fields; name them after the key"))
-        }
         Map::Get { fields, .. } if fields.is_empty() => {
             list(&value.namespace, Kind::Map, value.key, None, map.fields(), u64::MAX, printer).await
         }

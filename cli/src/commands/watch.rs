@@ -88,7 +88,9 @@ pub(super) async fn run(client: &Client, args: &Watch, printer: Printer) -> Resu
     let mut stop = Stop::new()?;
     let prefix = args.prefix.as_ref().map(|prefix| args.escapes.bytes(prefix)).transpose()?;
     let range = prefix.map_or_else(KeyRange::all, KeyRange::prefix);
-    let mut watch = open(client, &args.namespace, false)?.watch(range).restarting();
+    let namespace = open(client, &args.namespace, args.local)?;
+    let namespace = if args.deferred { namespace.with_deferred() } else { namespace };
+    let mut watch = namespace.watch(range).restarting();
     let saved = match &args.from {
         Some(cursor) => Some(cursor.clone()),
         None => args.state.as_deref().map(saved).transpose()?.flatten(),

@@ -267,7 +267,7 @@ impl NodeConnection {
         }
     }
 
-    fn rtt(&self) -> Duration {
+    pub(crate) fn rtt(&self) -> Duration {
         if let Link::Remote(connection) = &self.link { connection.rtt() } else { Duration::ZERO }
     }
 

@@ -306,7 +306,8 @@ fn learn(
 
     // A member tells the age only if the request asks for a freshness.
     let is_local = meta.token.is_some() || request.consistency == Consistency::Local;
-    let may_be_old = is_local && !run.policy.write && request.options.freshness == Freshness::Default;
+    let is_read = !run.policy.write && request.op.watch().is_none();
+    let may_be_old = is_local && is_read && request.options.freshness == Freshness::Default;
     if may_be_old && meta.age == Age::Current {
         meta.age = Age::Unknown;
     }

@@ -122,13 +122,14 @@ impl NamespaceHandle {
     ///
     /// # Errors
     /// [`ClientError`].
-    pub async fn outbox(&self, node: NodeId, request: OutboxRequest) -> Result<OutboxPage, ClientError> {
+    pub async fn outbox(&self, node: NodeId, of: NodeId, request: OutboxRequest) -> Result<OutboxPage, ClientError> {
         let has_node = |topology: Arc<duet_proto::Topology>| topology.nodes.iter().any(|info| info.id == node);
         if !self.cluster.last_topology().is_some_and(has_node) && !has_node(self.cluster.topology().await?) {
             return Err(Error::NodeNotFound { node }.into());
         }
         let policy = RequestPolicy { only_node: Some(node), namespace: None, ..self.policy(Duration::ZERO) };
-        self.cluster.run(policy, Query::Outbox(self.name().clone(), request).into()).await?.content(content!(Outbox))
+        let answer = self.cluster.run(policy, Query::Tickets(self.name().clone(), of, request).into()).await?;
+        Ok((*answer.content(content!(Tickets))?).into())
     }
 
     /// Runs a write with a number that the caller has chosen, and only in the epoch of that number.

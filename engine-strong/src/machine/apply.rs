@@ -416,7 +416,11 @@ impl ApplyRun<'_> {
     }
 
     /// Executes a write unless it was executed before.
-    fn write(&mut self, write: Write, owner: Option<SessionId>) -> Result<Result<Outcome, Error>, MachineError> {
+    pub(super) fn write(
+        &mut self,
+        write: Write,
+        owner: Option<SessionId>,
+    ) -> Result<Result<Outcome, Error>, MachineError> {
         let Write { request, proposed, attempt, op } = write;
         let Some(attempt) = attempt else {
             return self.sealed().map_or_else(|error| Ok(Err(error)), |()| self.run(op, proposed, request.node));

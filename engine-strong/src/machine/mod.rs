@@ -34,6 +34,7 @@ mod sessions;
 #[cfg(test)]
 pub(crate) mod tests;
 mod timeline;
+mod unseen;
 
 use duet_proto::{
     Epoch, Error, LeaseId, Level, NamespaceId, NamespaceName, NodeId, Op, Outcome, RecordError, Stamp, Summary,

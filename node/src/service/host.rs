@@ -65,9 +65,11 @@ impl Host for NodeHost {
     }
 
     fn namespace(&self, name: &NamespaceName) -> Option<LocalNamespace> {
-        let view = self.node.upgrade().ok()?.router().view();
+        let node = self.node.upgrade().ok()?;
+        let view = node.router().view();
         let record = &view.namespace(name)?.record;
         Some(LocalNamespace {
+            has_outbox: record.members.contains(&node.config().node) || node.router().deferred_writes(name) > 0,
             id: record.id,
             mode: record.mode,
             history: view.settings_of(record.id).history().is_some(),

@@ -33,6 +33,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Duration, Instant, timeout, timeout_at};
 
 pub(crate) use self::forwarder::Forwarder;
+use self::outbox::OutboxCall;
 use self::{
     deadline::{Deadline, GRACE, late},
     local::{Local, internal},
@@ -175,7 +176,15 @@ impl<'a> Service<'a> {
                 return Ok(Response::Whoami(Box::new(whoami)));
             }
             Request::Query(Query::Outbox(name, request)) => {
-                return self.call_outbox(client, name, *request, route, deadline).await.map(Response::Outbox);
+                let of = if let Route::Node(node) = route { node } else { self.node.config().node };
+                return OutboxCall { service: self, client, name, of, route, deadline }
+                    .run(*request)
+                    .await
+                    .map(Response::Outbox);
+            }
+            Request::Query(Query::Tickets(name, of, request)) => {
+                let page = OutboxCall { service: self, client, name, of: *of, route, deadline }.run(*request).await?;
+                return Ok(Response::Tickets(Box::new(page.into())));
             }
             Request::Query(Query::EtcdUrls(name) | Query::Term(name) | Query::RecentRequests(name)) => {
                 client.see(name)?
@@ -306,7 +315,7 @@ pub(crate) fn hold(request: &Request) -> Option<Duration> {
 /// Returns whether a request changes nothing, and its answer has neither keys nor users.
 fn reveals_no_data(request: &Request) -> bool {
     match request {
-        Request::Query(query) => !matches!(query, Query::Whoami | Query::Outbox(..)),
+        Request::Query(query) => !matches!(query, Query::Whoami | Query::Outbox(..) | Query::Tickets(..)),
         Request::Data(DataRequest { op: Op::Batch { actions }, .. }) => actions.is_empty(),
         // It asks for the current position. A change that comes just then is removed from the answer.
         Request::Data(DataRequest { op: Op::Watch(watch), .. }) => watch.start == WatchStart::Now,

@@ -3,53 +3,106 @@
 use duet_front::Route;
 use duet_gate::ClientContext;
 use duet_proto::{
-    Action, Error, NamespaceName, Op, Query, Request, Response, Role,
+    Action, Error, KeyRange, Level, NamespaceName, NodeId, Op, Query, Request, Response, Role, Who,
+    audit::AuditEvent,
     deferred::{DeferredWrite, OutboxPage, OutboxRequest, Refusal},
 };
 
 use super::{Deadline, Service};
 
-impl Service<'_> {
-    /// Checks and runs a client's request for an outbox.
-    pub(super) async fn call_outbox(
-        self,
-        client: &ClientContext,
-        name: &NamespaceName,
-        request: OutboxRequest,
-        route: Route,
-        deadline: Deadline,
-    ) -> Result<OutboxPage, Error> {
-        let run = async |request| match self
-            .run(&Request::Query(Query::Outbox(name.clone(), request)), route, deadline)
-            .await?
-        {
-            Response::Outbox(page) => Ok(page),
-            _ => Err(super::local::internal(self.node, "an outbox has another answer")),
-        };
-        if client.requester().rules_cluster() {
-            return run(request).await;
-        }
+/// A client's request for the tickets of a node.
+pub(super) struct OutboxCall<'a> {
+    pub(super) service: Service<'a>,
+    pub(super) client: &'a ClientContext,
+    pub(super) name: &'a NamespaceName,
+    pub(super) of: NodeId,
+    pub(super) route: Route,
+    pub(super) deadline: Deadline,
+}
 
-        client.see(name)?;
-        match request {
-            OutboxRequest::List { .. } => {
-                let mut page = run(request).await?;
-                page.writes.retain(|write| check_visible(client, name, write).is_ok());
-                Ok(page)
+impl OutboxCall<'_> {
+    /// Checks and runs the request.
+    pub(super) async fn run(self, request: OutboxRequest) -> Result<OutboxPage, Error> {
+        let OutboxCall { client, name, .. } = self;
+        if matches!(client.requester().who, Who::Node(_)) {
+            return self.ask(request).await;
+        }
+        let rules = client.requester().rules_cluster();
+        if !rules {
+            client.see(name)?;
+        }
+        let visible = |write: &DeferredWrite| if rules { Ok(()) } else { check_visible(client, name, write) };
+        let dismissible = |write: &DeferredWrite| {
+            visible(write).and_then(|()| if rules { Ok(()) } else { client.check(name, &write.intent.to_op()) })
+        };
+
+        let (from, to) = match request {
+            OutboxRequest::List { .. } | OutboxRequest::Owners => {
+                let mut page = self.ask(request).await?;
+                page.writes.retain(|write| visible(write).is_ok());
+                return Ok(page);
             }
             OutboxRequest::Find(_) => {
-                let page = run(request).await?;
-                page.writes.iter().try_for_each(|write| check_visible(client, name, write))?;
-                Ok(page)
+                let page = self.ask(request).await?;
+                page.writes.iter().try_for_each(visible)?;
+                return Ok(page);
             }
-            OutboxRequest::Dismiss(number) => {
-                let Some(write) = run(OutboxRequest::Find(number)).await?.writes.pop() else {
+            OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun(number) => {
+                let Some(write) = self.ask(OutboxRequest::Find(number)).await?.writes.pop() else {
                     return Ok(OutboxPage::default());
                 };
-                check_visible(client, name, &write)?;
-                client.check(name, &write.intent.to_op())?;
-                run(request).await
+                dismissible(&write)?;
+                let page = self.ask(request).await?;
+                self.audit(&[write], request).await;
+                return Ok(page);
             }
+            OutboxRequest::DismissRange { from, to } => (from, to),
+        };
+
+        // One page at a time. Each series of writes that the client may dismiss needs one request.
+        let mut page = self.ask(OutboxRequest::List { from, limit: u32::MAX, only_refused: true }).await?;
+        let writes = std::mem::take(&mut page.writes);
+        let is_chosen = |write: &DeferredWrite| write.ticket.number <= to && dismissible(write).is_ok();
+        for series in writes.split(|write| !is_chosen(write)) {
+            let Some((first, last)) = series.first().zip(series.last()) else { continue };
+            let request = OutboxRequest::DismissRange { from: first.ticket.number, to: last.ticket.number };
+            page.summary.dismissed += self.ask(request).await?.summary.dismissed;
+            self.audit(series, request).await;
+        }
+        page.next.take_if(|next| *next > to);
+        Ok(page)
+    }
+
+    /// Adds the dismissal of a series of writes to the audit log of the cluster.
+    async fn audit(&self, writes: &[DeferredWrite], request: OutboxRequest) {
+        let action =
+            if let OutboxRequest::DismissAsRun(_) = request { "run deferred again" } else { "dismiss deferred" };
+        let detail = match writes {
+            [first, .., last] => format!("{} writes, {} to {}", writes.len(), first.ticket, last.ticket),
+            _ => writes.iter().map(|write| write.ticket.to_string()).collect(),
+        };
+        let router = self.service.node.router();
+        let event = router.gate().event(self.client.requester(), Some(self.name), action);
+        if let Err(error) = router.audit(AuditEvent { detail: Some(detail.clone()), ..event }, self.deadline.at).await
+        {
+            tracing::warn!(namespace = %self.name, detail, %error, "cannot add a dismissal of deferred writes to the audit log");
+        }
+    }
+
+    async fn ask(&self, request: OutboxRequest) -> Result<OutboxPage, Error> {
+        let OutboxCall { service, name, of, route, deadline, .. } = *self;
+        // The other node may still run the last release.
+        let is_plain =
+            route == Route::Node(of) && service.node.router().view().cluster_level().level == Level::OLDEST_SERVED;
+        let query = match request {
+            _ if !is_plain => Query::Tickets(name.clone(), of, request),
+            OutboxRequest::DismissAsRun(number) => Query::Outbox(name.clone(), OutboxRequest::Dismiss(number)),
+            _ => Query::Outbox(name.clone(), request),
+        };
+        match service.run(&Request::Query(query), route, deadline).await? {
+            Response::Outbox(page) => Ok(page),
+            Response::Tickets(page) => Ok((*page).into()),
+            _ => Err(super::local::internal(service.node, "an outbox has another answer")),
         }
     }
 }
@@ -63,5 +116,10 @@ fn check_visible(client: &ClientContext, name: &NamespaceName, write: &DeferredW
     if write.refusal == Some(Refusal::Replaced) {
         return Err(Error::Unauthorized { needed: Role::Admin, has: Role::Client });
     }
-    client.check(name, &Op::Batch { actions: write.intent.to_op().keys().cloned().map(Action::get).collect() })
+    // The error for its keys would name one of them.
+    let all = Action::Read { range: KeyRange::all(), limit: 1, keys_only: false };
+    let reads = write.intent.to_op().keys().cloned().map(Action::get).collect();
+    client
+        .check(name, &Op::Batch { actions: reads })
+        .or_else(|_| client.check(name, &Op::Batch { actions: vec![all] }))
 }

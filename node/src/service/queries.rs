@@ -29,7 +29,10 @@ pub(super) async fn answer(node: &Node, query: &Query) -> Result<Response, Error
         Query::EtcdUrls(name) => Response::Urls(node.etcd_urls(name)),
         Query::Term(name) => Response::Term(node.term_for_peer(name)?),
         Query::RecentRequests(name) => Response::RecentRequests(router.gate().recent_requests(name)),
-        Query::Outbox(name, request) => Response::Outbox(router.outbox(name, *request).await?),
+        Query::Outbox(name, request) => Response::Outbox(router.outbox(name, node.config().node, *request).await?),
+        Query::Tickets(name, of, request) => {
+            Response::Tickets(Box::new(router.outbox(name, *of, *request).await?.into()))
+        }
         Query::Whoami => return Err(super::local::internal(node, "the request has no client")),
     })
 }

@@ -4,13 +4,13 @@ use std::{io::Write, sync::Arc};
 
 use bytes::Bytes;
 use duet_engine_strong::machine::{MachineError, image as strong};
-use duet_proto::{Epoch, EpochId, KeyRange, NamespaceId, NamespaceName, NodeId, audit};
+use duet_proto::{Epoch, EpochId, KeyRange, NamespaceId, NamespaceName, NodeId, audit, deferred::OutboxPage};
 use duet_snapshot::{Frame, Writer};
-use duet_store::{Overlay, Snapshot, StoreError, read_identity, records};
+use duet_store::{Overlay, Snapshot, StoreError, check_refusal, read_identity, records};
 
 use super::export::{CATALOG, Cursor, Export, header, supplement};
 use crate::{
-    catalog::{NamespaceRecord, View},
+    catalog::{NamespaceRecord, View, plan::advice::OUTVOTED},
     serve::outbox,
 };
 
@@ -62,7 +62,9 @@ pub fn save_disk(store: &Arc<dyn Snapshot>, out: impl Write) -> Result<(), DiskE
 
     let mut writer = Writer::new(out, &header, &supplement(&view))?;
     let mut damaged = Vec::new();
-    let write_page = |name: &NamespaceName, writes| Ok(writer.write(&Frame::Deferred(name.clone(), writes))?);
+    let write_page = |name: &NamespaceName, page: OutboxPage| {
+        Ok(writer.write(&Frame::Deferred(name.clone(), Box::new(page.into())))?)
+    };
     match outbox::read_all(&**store, identity.node, write_page) {
         Err(DiskError::Store(StoreError::Corrupt { .. })) => damaged.push("its deferred writes".to_owned()),
         other => other?,
@@ -120,7 +122,11 @@ impl StoredReplica<'_> {
 
     /// Writes an export. Returns `false` if it was abandoned at a damaged row.
     fn write(&self, export: &Export, writer: &mut Writer<impl Write>) -> Result<bool, DiskError> {
-        let saved = export.describe(self.view, (self.name, self.record()), self.node, vec![self.node], self.time_ms);
+        // The writes of an outvoted disk are no earlier part of the cluster's history, so it vouches for no member.
+        let is_outvoted =
+            matches!(check_refusal(&**self.store), Err(StoreError::Refused { why }) if why.contains(OUTVOTED));
+        let covers = Vec::from_iter((!is_outvoted).then_some(self.node));
+        let saved = export.describe(self.view, (self.name, self.record()), self.node, covers, self.time_ms);
         writer.write(&Frame::Begin(saved.into()))?;
         let mut next = Some(Cursor::START);
         while let Some(cursor) = next {

@@ -84,12 +84,13 @@ async fn check_earlier_locks(
 }
 
 /// Lets a replay run only in its own era. A later one may have refused its writes. Its mark can be read from then on.
+/// The request names the id of its namespace, so no successor gets it.
 fn check_era(record: &NamespaceRecord, name: &NamespaceName, replay: &Replay) -> Result<(), Error> {
     let era = record.era();
     if era < replay.era {
         return Err(changing(name, "this node is reading the catalog"));
     }
-    if !replay.writes.is_empty() && (era != replay.era || record.id != replay.origin || record.mode != Mode::Strong) {
+    if !replay.writes.is_empty() && (era != replay.era || record.mode != Mode::Strong) {
         return Err(Error::InvalidRequest {
             why: "the replay belongs to an earlier history of the namespace".into(),
         });

@@ -153,6 +153,18 @@ pub(super) async fn read(
     }
 }
 
+/// Returns the age of this node's replica.
+pub(super) async fn age_of_copy(
+    serving: &Serving,
+    record: &NamespaceRecord,
+    request: &DataRequest,
+    deadline: Instant,
+) -> Result<Age, Error> {
+    let nothing = DataRequest::new(request.namespace.clone(), Op::Batch { actions: Vec::new() });
+    let nothing = DataRequest { consistency: Consistency::Local, ..nothing };
+    Ok(read(serving, record, nothing.into(), deadline).await?.meta.age)
+}
+
 /// Waits until an eventual replica may answer the reads in a batch that also writes. Returns their age, and the token for the batch.
 pub(super) async fn before_write(
     serving: &Serving,

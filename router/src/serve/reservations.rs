@@ -7,12 +7,19 @@
 //! A write of several keys may pay for one with the space of another. Near the quota, such a write runs alone. Otherwise many
 //! of them would count the same freed space.
 
-use std::{collections::BTreeMap, ops::Add, sync::atomic::Ordering::Relaxed};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::{Add, Sub},
+    slice,
+    sync::atomic::Ordering::Relaxed,
+};
 
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, Amount, Consistency, DataRequest, Element, Error, KeyRange, Kind, NamespaceId,
-    NamespaceName, Op, Outcome, Quota, QuotaLimit, TypedAction, parts, planted_bug,
+    NamespaceName, Op, Outcome, Quota, QuotaLimit, TypedAction,
+    deferred::{Handling, Refusal, Replay, ReplayedWrite},
+    parts, planted_bug,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
@@ -44,7 +51,19 @@ impl Add for Growth {
     }
 }
 
+impl Sub for Growth {
+    type Output = Growth;
+
+    fn sub(self, other: Growth) -> Growth {
+        Growth { bytes: self.bytes - other.bytes, keys: self.keys - other.keys }
+    }
+}
+
 impl Growth {
+    fn min(self, other: Growth) -> Growth {
+        Growth { bytes: self.bytes.min(other.bytes), keys: self.keys.min(other.keys) }
+    }
+
     fn max(self, other: Growth) -> Growth {
         Growth { bytes: self.bytes.max(other.bytes), keys: self.keys.max(other.keys) }
     }
@@ -61,14 +80,22 @@ impl Growth {
 pub(super) struct QuotaReservations(Mutex<BTreeMap<NamespaceId, Growth>>);
 
 /// The space of a write under way.
-pub(super) struct Reserved<'a> {
+struct Reserved<'a> {
     reservations: &'a QuotaReservations,
     id: NamespaceId,
     growth: Growth,
 }
 
 /// The turn of a write under way: beside others, or alone.
-pub(super) type WriteTurn = (Option<OwnedRwLockReadGuard<()>>, Option<OwnedRwLockWriteGuard<()>>);
+type WriteTurn = (Option<OwnedRwLockReadGuard<()>>, Option<OwnedRwLockWriteGuard<()>>);
+
+/// The permission for a write, until it is dropped.
+pub(super) struct Reservation<'a> {
+    _space: Reserved<'a>,
+    _turn: WriteTurn,
+    /// The replay that must run in place of the requested one, which does not fit as a whole.
+    pub(super) fitted: Option<Box<Replay>>,
+}
 
 impl QuotaReservations {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NamespaceId, Growth>> {
@@ -105,8 +132,7 @@ impl QuotaReservations {
 impl Drop for Reserved<'_> {
     fn drop(&mut self) {
         let mut all = self.reservations.lock();
-        let rest =
-            all.remove(&self.id).unwrap_or_default() + Growth { bytes: -self.growth.bytes, keys: -self.growth.keys };
+        let rest = all.remove(&self.id).unwrap_or_default() - self.growth;
         if rest != Growth::default() {
             all.insert(self.id, rest);
         }
@@ -120,7 +146,7 @@ pub(super) async fn reserve<'a>(
     quota: Quota,
     request: &DataRequest,
     deadline: Instant,
-) -> Result<(Reserved<'a>, WriteTurn), Error> {
+) -> Result<Reservation<'a>, Error> {
     let cluster = &*serving.cluster;
     let meter = serving.meters.of(record.id);
     let writes = meter.writes.clone();
@@ -138,39 +164,101 @@ pub(super) async fn reserve<'a>(
     if matches!(request.op, Op::Replay(_)) || replaced.iter().any(|read| matches!(read, Replaced::Receipt(..))) {
         meter.has_new_receipts.store(true, Relaxed);
     }
-    if let Ok(reserved) = serving.reservations.reserve(record.id, quota, most, stored) {
-        planted_bug!(
-            cluster,
-            SpaceNotReserved,
-            return Ok((
-                Reserved { reservations: &serving.reservations, id: record.id, growth: Growth::default() },
-                turn
-            ))
-        );
-        return Ok((reserved, turn));
+    if let Ok(space) = serving.reservations.reserve(record.id, quota, most, stored) {
+        planted_bug!(cluster, SpaceNotReserved, {
+            let space = Reserved { reservations: &serving.reservations, id: record.id, growth: Growth::default() };
+            return Ok(Reservation { _space: space, _turn: turn, fitted: None });
+        });
+        return Ok(Reservation { _space: space, _turn: turn, fitted: None });
     }
     let mut values = replaced.iter().filter(|read| !matches!(read, Replaced::Lifetime(_) | Replaced::Receipt(..)));
     if values.next().is_some_and(|first| values.any(|other| other != first)) {
         drop(turn);
         turn = (None, Some(writes.write_owned().await));
     }
-    let mut sizes = Vec::with_capacity(replaced.len());
-    for (at, read) in replaced.iter().enumerate() {
-        sizes.push(match replaced[..at].iter().position(|earlier| earlier == read) {
-            Some(earlier) => sizes[earlier],
-            None => size(cluster, record, &request.namespace, read.clone(), deadline).await?,
-        });
+
+    // Only the first read needs a quorum. The replica has all earlier writes from then on.
+    let mut consistency = Consistency::Linearizable;
+    let mut sizes = BTreeMap::new();
+    for read in BTreeSet::from_iter(replaced) {
+        let reader = Reader { cluster, record, name: &request.namespace, consistency, deadline };
+        sizes.insert(read.clone(), reader.size(read).await?);
+        consistency = Consistency::Local;
     }
-    let mut sizes = sizes.into_iter();
-    let exact = growth(&request.op, &mut |_| sizes.next().flatten());
-    let reserve = |hidden| serving.reservations.reserve(record.id, quota, exact, || stored().without(hidden));
-    let mut reserved = reserve(storage::hidden(serving, record, false).await?);
-    if matches!(reserved, Err(QuotaLimit::Keys(_))) && meter.has_new_receipts.swap(false, Relaxed) {
-        reserved = reserve(storage::hidden(serving, record, true).await?);
+    let size = &mut |read| sizes.get(&read).copied().flatten();
+    let exact = growth(&request.op, size);
+    let reserve =
+        |growth, hidden| serving.reservations.reserve(record.id, quota, growth, || stored().without(hidden));
+    let mut hidden = storage::hidden(serving, record, false).await?;
+    let mut space = reserve(exact, hidden);
+    if matches!(space, Err(QuotaLimit::Keys(_))) && meter.has_new_receipts.swap(false, Relaxed) {
+        hidden = storage::hidden(serving, record, true).await?;
+        space = reserve(exact, hidden);
     }
-    reserved
-        .map(|reserved| (reserved, turn))
-        .map_err(|quota| Error::QuotaExceeded { namespace: request.namespace.clone(), quota })
+
+    let mut fitted = None;
+    if let (Err(_), Op::Replay(replay)) = (&space, &request.op) {
+        let (part, growth) = fit(replay, size, |growth| reserve(growth, hidden).is_ok());
+        if !part.writes.is_empty() {
+            space = reserve(growth, hidden);
+            fitted = Some(part.into());
+        }
+    }
+    let space = space.map_err(|quota| Error::QuotaExceeded { namespace: request.namespace.clone(), quota })?;
+    Ok(Reservation { _space: space, _turn: turn, fitted })
+}
+
+/// Returns the first writes of a replay whose fate under a quota is certain, and their greatest growth.
+///
+/// Each write may be refused by its conditions. So a write passes if it fits even if all earlier ones take space and free none. It
+/// is refused if it does not fit even in the opposite case. Otherwise the replay ends before it, and the next one decides.
+fn fit(
+    replay: &Replay,
+    size: &mut dyn FnMut(Replaced) -> Option<usize>,
+    fits: impl Fn(Growth) -> bool,
+) -> (Replay, Growth) {
+    let zero = Growth::default();
+    let mut writes = Vec::new();
+    let mut most = zero;
+    let mut least = zero;
+    // The growth that `most` contains for each value. A thousand additions to a new counter need one key.
+    let mut counted = BTreeMap::new();
+
+    for write in &replay.writes {
+        let alone = of_write(write, &mut Old { size, taken: BTreeSet::new() });
+        let mut parts = Vec::new();
+        for change in write.changes() {
+            let mut value = None;
+            let mut size = |read: Replaced| size(value.insert(read).clone());
+            let growth = of_actions(slice::from_ref(change), &mut Old { size: &mut size, taken: BTreeSet::new() });
+            parts.extend(value.map(|value| (value, growth)));
+        }
+        let beyond_counted =
+            |(value, growth): &(Replaced, Growth)| (*growth - counted.get(value).copied().unwrap_or(zero)).max(zero);
+        let further = match parts.iter().any(|(value, _)| counted.contains_key(value)) {
+            true => parts.iter().map(beyond_counted).fold(zero, Growth::add),
+            false => alone.max(zero),
+        };
+
+        if fits(most + further) {
+            most = most + further;
+            least = least + alone.min(zero);
+            for (value, growth) in parts {
+                counted
+                    .entry(value)
+                    .and_modify(|earlier: &mut Growth| *earlier = earlier.max(growth))
+                    .or_insert(growth);
+            }
+            writes.push(write.clone());
+        } else if fits(least + alone) || matches!(write.handling, Handling::Fresh { .. }) {
+            break;
+        } else {
+            let ReplayedWrite { number, attempt, owner, .. } = *write;
+            let handling = Handling::Refused(Refusal::Quota);
+            writes.push(ReplayedWrite { number, attempt, owner, handling, ..ReplayedWrite::default() });
+        }
+    }
+    (Replay { writes, ..*replay }, most)
 }
 
 /// Returns whether a write only repeats additions that have counted. Its refusal would tell the caller that they have not.
@@ -184,7 +272,14 @@ pub(super) async fn is_retry(
     for action in request.op.typed_actions().filter(|_| request.op.is_idempotent()) {
         if let TypedAction::AddOnce { element, id, .. } = action {
             let receipt = Replaced::Receipt(element.clone(), id.clone());
-            repeats = size(cluster, record, &request.namespace, receipt, deadline).await?.is_some();
+            let reader = Reader {
+                cluster,
+                record,
+                name: &request.namespace,
+                consistency: Consistency::Linearizable,
+                deadline,
+            };
+            repeats = reader.size(receipt).await?.is_some();
             if !repeats {
                 break;
             }
@@ -193,67 +288,62 @@ pub(super) async fn is_retry(
     Ok(repeats)
 }
 
-/// Returns the size of a replaced value, if it exists.
-async fn size(
-    cluster: &Cluster,
-    record: &NamespaceRecord,
-    name: &NamespaceName,
-    replaced: Replaced,
+/// Reads the values that a write replaces.
+struct Reader<'a> {
+    cluster: &'a Cluster,
+    record: &'a NamespaceRecord,
+    name: &'a NamespaceName,
+    /// A linearizable read also lets this replica catch up with earlier deletes.
+    consistency: Consistency,
     deadline: Instant,
-) -> Result<Option<usize>, Error> {
-    let action = match replaced {
-        Replaced::Key(key) => Action::get(key),
-        Replaced::Element(element) => Action::Typed(TypedAction::Get(element)),
-        Replaced::Receipt(element, id) => Action::Typed(TypedAction::Receipt(element, id)),
-        Replaced::Lifetime(key) => return Ok(has_lifetime(cluster, record, name, key, deadline).await?.then_some(0)),
-    };
-    Ok(match read_latest(cluster, record, name, action, deadline).await? {
-        Some(ActionResult::Read { entries, .. }) => entries.first().map(|entry| entry.value.len()),
-        _ => None,
-    })
 }
 
-/// Returns whether a typed value has a lifetime. Each of its elements tells that.
-async fn has_lifetime(
-    cluster: &Cluster,
-    record: &NamespaceRecord,
-    name: &NamespaceName,
-    key: Bytes,
-    deadline: Instant,
-) -> Result<bool, Error> {
-    for kind in Kind::ALL {
-        let first = TypedAction::List { from: Element { key: key.clone(), kind, name: Bytes::new() }, limit: 1 };
-        match read_latest(cluster, record, name, Action::Typed(first), deadline).await {
-            Ok(Some(ActionResult::Read { entries, attributes, .. })) if !entries.is_empty() => {
-                return Ok(attributes.iter().any(|(_, known)| known.expiry.is_some()));
-            }
-            Ok(_) | Err(Error::WrongType { .. }) => {}
-            Err(error) => return Err(error),
+impl Reader<'_> {
+    /// Returns the size of a replaced value, if it exists.
+    async fn size(&self, replaced: Replaced) -> Result<Option<usize>, Error> {
+        let action = match replaced {
+            Replaced::Key(key) => Action::get(key),
+            Replaced::Element(element) => Action::Typed(TypedAction::Get(element)),
+            Replaced::Receipt(element, id) => Action::Typed(TypedAction::Receipt(element, id)),
+            Replaced::Lifetime(key) => return Ok(self.has_lifetime(key).await?.then_some(0)),
+        };
+        match self.read(action).await {
+            Ok(Some(ActionResult::Read { entries, .. })) => Ok(entries.first().map(|entry| entry.value.len())),
+            // The engine refuses such a write. An error here would stop all other writes of a replay, too.
+            Ok(_) | Err(Error::WrongType { .. }) => Ok(None),
+            Err(error) => Err(error),
         }
     }
-    Ok(false)
-}
 
-/// Runs one read. It also lets this replica catch up with earlier deletes.
-async fn read_latest(
-    cluster: &Cluster,
-    record: &NamespaceRecord,
-    name: &NamespaceName,
-    read: Action,
-    deadline: Instant,
-) -> Result<Option<ActionResult>, Error> {
-    let request = DataRequest {
-        consistency: Consistency::Linearizable,
-        ..DataRequest::new(name.clone(), Op::Batch { actions: vec![read] })
-    };
-    Ok(match engines::call(cluster, record, request.into(), deadline).await?.outcome {
-        Outcome::Batch(mut result) => result.results.pop(),
-        _ => None,
-    })
+    /// Returns whether a typed value has a lifetime. Each of its elements tells that.
+    async fn has_lifetime(&self, key: Bytes) -> Result<bool, Error> {
+        for kind in Kind::ALL {
+            let first = TypedAction::List { from: Element { key: key.clone(), kind, name: Bytes::new() }, limit: 1 };
+            match self.read(Action::Typed(first)).await {
+                Ok(Some(ActionResult::Read { entries, attributes, .. })) if !entries.is_empty() => {
+                    return Ok(attributes.iter().any(|(_, known)| known.expiry.is_some()));
+                }
+                Ok(_) | Err(Error::WrongType { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(false)
+    }
+
+    async fn read(&self, read: Action) -> Result<Option<ActionResult>, Error> {
+        let request = DataRequest {
+            consistency: self.consistency,
+            ..DataRequest::new(self.name.clone(), Op::Batch { actions: vec![read] })
+        };
+        Ok(match engines::call(self.cluster, self.record, request.into(), self.deadline).await?.outcome {
+            Outcome::Batch(mut result) => result.results.pop(),
+            _ => None,
+        })
+    }
 }
 
 /// A value that a write replaces.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Replaced {
     Key(Bytes),
     Element(Element),
@@ -268,22 +358,20 @@ struct Old<'a> {
     /// Returns the size of a value, if it exists.
     size: &'a mut dyn FnMut(Replaced) -> Option<usize>,
     /// The values that earlier writes may have replaced.
-    taken: Vec<Replaced>,
+    taken: BTreeSet<Replaced>,
 }
 
 impl Old<'_> {
     /// Returns the size that a write frees. A second write of a key must not count it again.
     fn take(&mut self, value: Replaced) -> Option<usize> {
-        let size = (self.size)(value.clone()).filter(|_| !self.taken.contains(&value))?;
-        self.taken.push(value);
-        Some(size)
+        (self.size)(value.clone()).filter(|_| self.taken.insert(value))
     }
 
     /// Returns the greater growth of two parts. Only one of them runs, so each can free the same space.
     fn either(&mut self, then: &[Action], otherwise: &[Action]) -> Growth {
-        let earlier = self.taken.len();
+        let earlier = self.taken.clone();
         let first = of_actions(then, self);
-        let taken_by_first = self.taken.split_off(earlier);
+        let taken_by_first = std::mem::replace(&mut self.taken, earlier);
         let second = of_actions(otherwise, self);
         self.taken.extend(taken_by_first);
         first.max(second)
@@ -292,13 +380,21 @@ impl Old<'_> {
 
 /// Returns the greatest growth that an operation can cause.
 fn growth(op: &Op, size: &mut dyn FnMut(Replaced) -> Option<usize>) -> Growth {
-    let old = &mut Old { size, taken: Vec::new() };
+    let old = &mut Old { size, taken: BTreeSet::new() };
     match op {
         // A write that frees space may be refused, so it pays for no other.
-        Op::Replay(replay) => replay.writes.iter().fold(Growth::default(), |sum, write| {
-            sum + of_actions(&write.intent.changes, old).max(Growth::default())
-        }),
+        Op::Replay(replay) => {
+            let growths = replay.writes.iter().map(|write| of_write(write, old).max(Growth::default()));
+            growths.fold(Growth::default(), Growth::add)
+        }
         op => of_actions(&op.as_batch(), old),
+    }
+}
+
+fn of_write(write: &ReplayedWrite, old: &mut Old<'_>) -> Growth {
+    match &write.handling {
+        Handling::Checked { otherwise, .. } if !otherwise.is_empty() => old.either(&write.intent.changes, otherwise),
+        _ => of_actions(&write.intent.changes, old),
     }
 }
 
@@ -360,9 +456,38 @@ fn of_typed(action: &TypedAction, old: &mut Old<'_>) -> Growth {
 
 #[cfg(test)]
 mod tests {
-    use duet_proto::Lifetime;
+    use duet_proto::{
+        Epoch, Lifetime, NodeId,
+        deferred::{Era, Intent, MarkId},
+    };
 
     use super::*;
+
+    #[test]
+    fn a_replay_passes_or_refuses_each_write_whose_fate_is_certain() {
+        let put =
+            |key: &'static str| Action::Put { key: key.into(), value: "v".into(), lifetime: Lifetime::Unlimited };
+        let delete = Action::Delete { range: KeyRange::key("old"), limit: 0 };
+        // Only the key `old` exists. Returns whether each write passes, with room for some keys.
+        let passed = |changes: &[Action], room| {
+            let intent = |change: &Action| Intent { changes: vec![change.clone()], ..Intent::default() };
+            let writes = changes.iter().map(|change| ReplayedWrite { intent: intent(change), ..Default::default() });
+            let era = Era { epoch: Epoch(1), generation: 0 };
+            let replay = Replay {
+                node: NodeId(3),
+                mark: MarkId::of(NamespaceId(1), None),
+                era,
+                after: 0,
+                writes: writes.collect(),
+            };
+            let size = &mut |read| (read == Replaced::Key("old".into())).then_some(1);
+            let (part, _) = fit(&replay, size, |growth| growth.keys <= room);
+            Vec::from_iter(part.writes.iter().map(|write| write.handling == Handling::Plain))
+        };
+        assert_eq!(passed(&[put("old"), put("a"), put("old"), put("b")], 0), [true, false, true, false]);
+        assert_eq!(passed(&[put("a"), put("a"), put("b"), put("old")], 1), [true, true]);
+        assert_eq!(passed(&[delete, put("a")], 0), [true]);
+    }
 
     #[test]
     fn each_part_of_a_condition_frees_the_old_value_but_no_later_write_does() {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use duet_proto::{
-    Action, Answer, DataRequest, Epoch, EpochId, Error, KeyRange, Mode, Op, ScanLimit, Stage, Token, Watch, limits,
-    planted_bug,
+    Action, Answer, Consistency, DataRequest, Epoch, EpochId, Error, KeyRange, Mode, Op, ScanLimit, Stage, Token,
+    Watch, deferred::ReplayedWrite, limits, planted_bug,
 };
 use duet_store::stages;
 use tokio::time::Instant;
@@ -67,7 +67,7 @@ pub(super) async fn request(
     }
 
     // A write keeps its part of the quota until its answer.
-    let _reservation;
+    let mut reservation = None;
     if request.op.is_write() {
         let settings = view.settings_of(record.id);
         if let Some(limit) = settings.max_disk {
@@ -77,12 +77,15 @@ pub(super) async fn request(
         let quota = settings.quota();
         if quota.bytes.is_some() || quota.keys.is_some() {
             let _stage = stages::enter(Stage::Gate);
-            _reservation = Box::pin(reservations::reserve(serving, record, quota, request, deadline)).await?;
+            reservation = Some(Box::pin(reservations::reserve(serving, record, quota, request, deadline)).await?);
         }
     }
 
     let mut copy = copy_for_engine(request, token);
     copy.options.awaits_second_copy = awaits_second_copy(cluster, view, record, request);
+    if let Some(fitted) = reservation.as_mut().and_then(|reservation| reservation.fitted.take()) {
+        copy.op = Op::Replay(fitted);
+    }
     stretch_ttls(cluster, &mut copy.op);
     let mut answer = if has_freshness {
         Box::pin(freshness::read(serving, record, copy, deadline)).await?
@@ -111,7 +114,13 @@ async fn answer(
     deadline: Instant,
 ) -> Result<Answer, Error> {
     match query {
-        Query::Watch(watch) => watch::answer(&serving.cluster, record, request, watch, token, deadline).await,
+        Query::Watch(watch) => {
+            let mut answer = watch::answer(&serving.cluster, record, request, watch, token, deadline).await?;
+            if request.consistency == Consistency::Local && !watch::has_contact(&serving.cluster, record) {
+                answer.meta.age = freshness::age_of_copy(serving, record, request, deadline).await?;
+            }
+            Ok(answer)
+        }
         Query::Past { range, limit, revision, count } => {
             past::entries(serving, record, range, limit, revision, count, deadline).await
         }
@@ -145,7 +154,7 @@ fn stretch_ttls(cluster: &Cluster, op: &mut Op) {
     };
     match op {
         Op::Batch { actions } => actions.iter_mut().for_each(stretch),
-        Op::Replay(replay) => replay.writes.iter_mut().flat_map(|write| &mut write.intent.changes).for_each(stretch),
+        Op::Replay(replay) => replay.writes.iter_mut().flat_map(ReplayedWrite::changes_mut).for_each(stretch),
         _ => {}
     }
 }

@@ -219,7 +219,8 @@ impl Run<'_> {
 
     /// Checks that this member still gets the changes of others.
     fn check_contact(&self) -> Result<(), Error> {
-        if has_contact(self.cluster, self.record) {
+        // A watcher of the waiting writes has no other member to ask. It hears the age of the copy instead.
+        if has_contact(self.cluster, self.record) || self.request.options.with_deferred {
             return Ok(());
         }
         Err(self.unavailable("it has no contact with a leader, so it may miss changes"))

@@ -43,6 +43,7 @@
 
 pub mod deferred;
 pub mod deferred_retry;
+pub mod deferred_rivals;
 pub mod explore;
 pub mod late;
 pub mod range_deletes;

@@ -163,6 +163,12 @@ rules! {
     PutHasCondition = 14;
     /// The value in that condition includes the node's own waiting writes.
     ConditionSeesOwnWrites = 14;
+    /// A deferred write replaces only a version that its node has seen, or one of its own outbox.
+    VersionNotValue = 14;
+    /// A missing value counts as expired only after its deadline.
+    ExpiryAfterDeadline = 14;
+    /// The name of a mark contains the id of its disk.
+    MarkOfDisk = 14;
     /// A local reader sees only the waiting entries above the local replica's mark.
     ReadAboveMark = 14;
     /// A node with a replica deletes an entry only when that replica's mark covers the entry.

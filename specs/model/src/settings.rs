@@ -5,6 +5,7 @@ use std::{fmt::Debug, hash::Hash};
 use crate::{
     deferred::{self, Deferred, Scenario},
     deferred_retry::{self, DeferredRetry},
+    deferred_rivals::{self, DeferredRivals},
     explore::{self, Protocol, Verdict},
     late::{self, Late},
     range_deletes::{self, RangeDeletes},
@@ -58,6 +59,8 @@ pub enum Setting {
     DeferredRecover,
     /// Deferred writes: the retries of a client.
     DeferredRetry,
+    /// Deferred writes: equal values, TTLs, and the mark of another cluster.
+    DeferredRivals,
     /// The time of a node that restarts while it is cut off.
     UnconfirmedTime,
     /// Range deletes and late writes.
@@ -96,6 +99,7 @@ impl Setting {
         Setting::DeferredRestore,
         Setting::DeferredRecover,
         Setting::DeferredRetry,
+        Setting::DeferredRivals,
         Setting::UnconfirmedTime,
         Setting::RangeDeletes,
         Setting::TtlChanges,
@@ -146,6 +150,7 @@ impl Setting {
             Setting::DeferredSwitch => question.of(&deferred(Scenario::Switch)),
             Setting::DeferredRestore => question.of(&deferred(Scenario::Restore)),
             Setting::DeferredRecover => question.of(&deferred(Scenario::Recover)),
+            Setting::DeferredRivals => question.of(&DeferredRivals { writes: of(2, 3), rules }),
             Setting::DeferredRetry => question.of(&DeferredRetry { retries: of(2, 4), rules }),
             Setting::UnconfirmedTime => question.of(&UnconfirmedTime { ticks: of(4, 8), rules }),
             Setting::RangeDeletes => question.of(&RangeDeletes { writes: of(2, 4), rules }),
@@ -273,6 +278,9 @@ pub const COUNTEREXAMPLES: &[(Rule, Setting, &str)] = &[
     (Rule::AnswerOfEra, Setting::DeferredRecover, deferred::NOT_BOTH),
     (Rule::FollowMarkBack, Setting::DeferredRecover, deferred::DRAIN),
     (Rule::RefusedStaysRefused, Setting::DeferredRecover, deferred::NOT_BOTH),
+    (Rule::VersionNotValue, Setting::DeferredRivals, deferred_rivals::UNSEEN),
+    (Rule::ExpiryAfterDeadline, Setting::DeferredRivals, deferred_rivals::UNSEEN),
+    (Rule::MarkOfDisk, Setting::DeferredRivals, deferred_rivals::KEPT),
     (Rule::QueueBehindOutbox, Setting::DeferredRetry, deferred_retry::ORDER),
     (Rule::KnownTicket, Setting::DeferredRetry, deferred_retry::ONCE),
     (Rule::RetryNeverDeferred, Setting::DeferredRetry, deferred_retry::ONCE),

@@ -86,6 +86,7 @@ settings! {
         deferred_restore: DeferredRestore;
         deferred_recover: DeferredRecover;
         deferred_retry: DeferredRetry;
+        deferred_rivals: DeferredRivals;
         unconfirmed_time: UnconfirmedTime;
         range_deletes: RangeDeletes;
         ttl_changes: TtlChanges;

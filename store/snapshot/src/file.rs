@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use bytes::Bytes;
 use duet_proto::{
     Digest, NamespaceName,
-    deferred::DeferredWrite,
+    deferred::DetailedPage,
     frame, limits,
     snapshot::{Contents, Header, SavedNamespace, Supplement},
 };
@@ -32,7 +32,7 @@ pub enum Frame {
     /// The end of the file.
     Finish,
     /// Deferred writes that only the disk of a dump has. They stand between namespaces, and no restore runs them.
-    Deferred(NamespaceName, Vec<DeferredWrite>),
+    Deferred(NamespaceName, Box<DetailedPage>),
 }
 
 /// The writer of a file.

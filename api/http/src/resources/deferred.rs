@@ -1,11 +1,14 @@
 //! The deferred writes of a namespace that wait or were refused, and the setting that allows them.
 
+use std::{collections::BTreeMap, iter, time::Duration};
+
 use axum::http::StatusCode;
 use bytes::Bytes;
-use duet_client::{Check, Element, Expect, Kind, NodeId, Refusal, SettingsChange, Ticket, Topology};
+use duet_client::{Check, Element, Expect, Failed, Fate, Kind, Refusal, SettingsChange, Ticket};
 use duet_proto::{Action, Comparison, Condition, Lifetime, Test, TypedAction};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 use utoipa::ToSchema;
 
 use super::lists;
@@ -18,6 +21,8 @@ use crate::{
 
 /// The size of JSON after which a page ends, in bytes.
 const PAGE_BYTES: usize = 4 << 20;
+/// The shortest wait for a refusal.
+const LEAST_WAIT: Duration = Duration::from_secs(3);
 /// The greatest number that JavaScript does not round.
 const EXACT: u64 = (1 << 53) - 1;
 
@@ -71,11 +76,48 @@ pub(crate) struct DeferredWrite {
     /// Its steps, as in a batch. `set_counter` and `window` stand for the requests that a batch cannot express.
     #[schema(value_type = Vec<Object>)]
     then: Vec<Value>,
+    /// The steps that run instead if it is refused.
+    #[serde(rename = "else", skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<Object>, required = false)]
+    otherwise: Vec<Value>,
+    /// For a refused write with `else`: whether those steps have run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    else_ran: Option<bool>,
+    /// The condition that does not hold, or the step that would replace an unseen value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    failed: Option<Value>,
+}
+
+/// What has become of a ticket.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct TicketFate {
+    /// `waiting`, `booked`, `refused` or `dismissed`.
+    state: &'static str,
+    /// The write, if it waits or is refused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    write: Option<DeferredWrite>,
+}
+
+/// The next refused writes.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Refusals {
+    writes: Vec<DeferredWrite>,
+    /// The parameter `since` of the next request: the last ticket of each node.
+    since: String,
 }
 
 impl From<duet_client::DeferredWrite> for DeferredWrite {
     fn from(write: duet_client::DeferredWrite) -> DeferredWrite {
+        let intent = &write.intent;
+        let failed = write.cause.failed.and_then(|failed| match failed {
+            Failed::Condition(at) => intent.conditions.get(at as usize).map(condition),
+            Failed::Change(at) => intent.changes.get(at as usize).map(step),
+        });
         DeferredWrite {
+            failed,
+            else_ran: (write.refusal.is_some() && !intent.otherwise.is_empty()).then_some(write.cause.otherwise_ran),
+            otherwise: intent.otherwise.iter().map(step).collect(),
             ticket: write.ticket.to_string(),
             node: write.ticket.node.0,
             state: if write.refusal.is_some() { "refused" } else { "waiting" },
@@ -128,39 +170,51 @@ pub(crate) async fn show(call: &Call) -> Answer {
     document(DeferredWrite::from(find(call).await?))
 }
 
+pub(crate) async fn fate(call: &Call) -> Answer {
+    let fate = call.namespace()?.await_fate(ticket(call)?, call.time("wait")?.unwrap_or_default()).await?;
+    let fate = fate.ok_or_else(|| Problem::not_found("ticket"))?;
+    document(TicketFate { state: fate.code(), write: fate.into_write().map(DeferredWrite::from) })
+}
+
+pub(crate) async fn refusals(call: &Call) -> Answer {
+    let since = call.parsed::<String>("since")?.unwrap_or_default();
+    let tickets = since.split(',').filter(|ticket| !ticket.is_empty()).map(str::parse::<Ticket>);
+    let tickets = tickets.map(|ticket| ticket.map(|ticket| (ticket.node, ticket)));
+    let mut last = tickets.collect::<Result<BTreeMap<_, _>, _>>().map_err(Problem::invalid)?;
+    let mut refusals = last.values().copied().fold(call.namespace()?.refusals(), duet_client::Refusals::after);
+
+    // A silent node delays each look at the lists.
+    let wait = call.time("wait")?.unwrap_or_default().max(LEAST_WAIT);
+    let first = timeout(wait, refusals.next()).await.ok().transpose()?;
+    let writes = Vec::from_iter(first.into_iter().chain(iter::from_fn(|| refusals.try_next())));
+    last.extend(writes.iter().map(|write| (write.ticket.node, write.ticket)));
+    let since = Vec::from_iter(last.values().map(Ticket::to_string)).join(",");
+    document(Refusals { writes: writes.into_iter().map(DeferredWrite::from).collect(), since })
+}
+
 pub(crate) async fn run_again(call: &Call) -> Answer {
     match call.namespace()?.run_again(&find(call).await?).await {
         Err(error @ duet_client::ClientError::Cluster(duet_client::Error::CompareFailed { .. })) => {
             let detail = "the condition of the write does not hold, so it stays listed as refused";
-            Err(Problem::new(axum::http::StatusCode::PRECONDITION_FAILED, error.code(), detail))
+            Err(Problem::new(StatusCode::PRECONDITION_FAILED, error.code(), detail))
         }
         done => written(done?.stamp),
     }
 }
 
 pub(crate) async fn dismiss(call: &Call) -> Answer {
-    call.namespace()?.dismiss_deferred(ticket(call).await?).await?;
+    call.namespace()?.dismiss_deferred(ticket(call)?).await?;
     done()
 }
 
 async fn find(call: &Call) -> Result<duet_client::DeferredWrite, Problem> {
-    let found = call.namespace()?.deferred_write(ticket(call).await?).await?;
-    found.ok_or_else(|| Problem::not_found("deferred write; it has run, or was dismissed"))
+    let fate = call.namespace()?.fate(ticket(call)?).await?;
+    let state = fate.as_ref().map(Fate::code);
+    fate.and_then(Fate::into_write).ok_or_else(|| Problem::not_found("deferred write in the list").with_state(state))
 }
 
-/// Returns the ticket in the path. If its node is unknown, the error is not `not_found`, which would say that the write has run.
-async fn ticket(call: &Call) -> Result<Ticket, Problem> {
-    let ticket: Ticket = call.path()[2].parse().map_err(Problem::invalid)?;
-    let client = &call.user.client;
-    let is_known = client.last_topology().is_some_and(|topology| has_node(&topology, ticket.node));
-    if is_known || has_node(&*client.topology().await?, ticket.node) {
-        return Ok(ticket);
-    }
-    Err(Problem::new(StatusCode::NOT_FOUND, "node_not_found", format!("the cluster has no node {}", ticket.node)))
-}
-
-fn has_node(topology: &Topology, id: NodeId) -> bool {
-    topology.nodes.iter().any(|node| node.id == id)
+fn ticket(call: &Call) -> Result<Ticket, Problem> {
+    call.path()[2].parse().map_err(Problem::invalid)
 }
 
 fn condition(Condition { range, test }: &Condition) -> Value {

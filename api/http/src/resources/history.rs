@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use duet_client::{ClientError, Error, Retention, limits};
+use duet_client::{ClientError, Error, KeyRange, Mode, Retention, limits};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -56,7 +56,16 @@ pub(crate) async fn versions(call: &Call) -> Answer {
             }
             result => first(result?.results.first()),
         };
-        let Some((entry, known)) = found else { return document(page) };
+        let Some((entry, known)) = found else {
+            // An empty list would say that a counter has never had a value.
+            let typed = namespace.list(KeyRange::key(key.clone())).with_types();
+            if revision.is_none() && typed.total().await? > 0 {
+                let why =
+                    "only plain keys have a list of versions; read a counter, a set or a map as of a revision".into();
+                return Err(Error::Unsupported { mode: Mode::Strong, why }.into());
+            }
+            return document(page);
+        };
         bytes += entry.key.len() + entry.value.len();
         page.entries.push(Row {
             revision: known.revisions.map(|it| it.changed.to_string()),

@@ -46,6 +46,7 @@ pub(crate) async fn keys(call: &Call) -> Answer {
         range: call.range()?,
         reverse: call.flag("reverse")?,
         folders_after: folders(call)?,
+        with_types: call.flag("typed")?,
         limit,
         ..KeyScan::default()
     };
@@ -53,7 +54,7 @@ pub(crate) async fn keys(call: &Call) -> Answer {
         .bytes("after")
         .filter(|key| !key.is_empty())
         .map_or(Some(scan.range.clone()), |key| scan.after_line(&key));
-    if scan.reverse || scan.folders_after.is_some() {
+    if scan.reverse || scan.folders_after.is_some() || scan.with_types {
         return listed(call, &scan, from_bound(&scan, rest, cursor)).await;
     }
 
@@ -70,6 +71,8 @@ async fn listed(call: &Call, scan: &KeyScan, range: Option<KeyRange>) -> Answer 
     let KeyPage { lines, rest, .. } = key_page(call, scan, range).await?;
     let row = |line| match line {
         Listed::Entry(entry) => Row::plain(entry.key, (!scan.limit.keys_only).then_some(entry.value), entry.stamp),
+        Listed::Typed(item) if scan.limit.keys_only => Row { value: None, ..Row::item(item) },
+        Listed::Typed(item) => Row::item(item),
         folder => Row { key: Text(folder.key().clone()), kind: Some("folder"), ..Row::default() },
     };
     let bound = rest.and_then(|rest| if scan.reverse { rest.end } else { Some(rest.start) });
@@ -77,7 +80,7 @@ async fn listed(call: &Call, scan: &KeyScan, range: Option<KeyRange>) -> Answer 
 }
 
 pub(crate) async fn count(call: &Call) -> Answer {
-    let scan = KeyScan { count_only: true, ..KeyScan::default() };
+    let scan = KeyScan { count_only: true, with_types: call.flag("typed")?, ..KeyScan::default() };
     let mut rest = from_bound(&scan, Some(call.range()?), asked(call)?.1);
     let until = Instant::now() + call.timeout()? / 5;
     let mut count = 0;

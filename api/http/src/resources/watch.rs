@@ -7,7 +7,7 @@ use axum::{
     http::{HeaderMap, HeaderName, header},
     response::IntoResponse,
 };
-use duet_client::{Changes, Error, Event, Mode, Namespace, WatchCursor};
+use duet_client::{Age, Changes, Error, Event, Mode, Namespace, WatchCursor};
 use duet_routing::Routed;
 use tokio::time::timeout;
 
@@ -86,6 +86,9 @@ impl Events {
         // JSON escapes the line ends of keys and values.
         let data = row.and_then(|row| serde_json::to_string(&row).ok());
         let mut text = format!("event: {name}\ndata: {}\n", data.as_deref().unwrap_or("{}"));
+        if self.changes.age() != Age::Current {
+            text += &format!("age: {}\n", self.changes.age().millis().map_or("unknown".into(), |ms| ms.to_string()));
+        }
         if let Some(cursor) = cursor {
             if self.namespace.routing().position().is_some_and(|position| position.mode == Mode::Eventual) {
                 text += &format!("session: {}\n", self.namespace.session_token());

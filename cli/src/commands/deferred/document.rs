@@ -1,7 +1,7 @@
 //! A deferred write as a line and as JSON. Its conditions and changes use the words of `duet txn`.
 
 use bytes::Bytes;
-use duet_client::DeferredWrite;
+use duet_client::{DeferredWrite, Failed};
 use duet_command::output::{moment, span};
 use duet_proto::{Action, Check, Comparison, Condition, Element, Expect, Kind, Lifetime, Test, TypedAction};
 use duet_report::text::{Text, shorten};
@@ -26,6 +26,9 @@ pub(super) fn json(write: &DeferredWrite) -> Value {
         "refusal": write.refusal,
         "compare": Vec::from_iter(write.intent.conditions.iter().map(|one| condition(one).json)),
         "then": Vec::from_iter(write.intent.changes.iter().map(|one| change(one).json)),
+        "else": Vec::from_iter(write.intent.otherwise.iter().map(|one| change(one).json)),
+        "else_ran": write.cause.otherwise_ran,
+        "failed": failed(write).map(|part| part.json),
     })
 }
 
@@ -36,9 +39,29 @@ pub(super) fn line(write: &DeferredWrite) -> String {
     if !conditions.is_empty() {
         what = format!("if {}: {what}", conditions.join(" and "));
     }
-    let state = write.refusal.map_or("waiting".into(), |refusal| format!("refused: {refusal}"));
+    if !write.intent.otherwise.is_empty() {
+        what += &format!(
+            "; else: {}",
+            Vec::from_iter(write.intent.otherwise.iter().map(|one| change(one).text)).join(", ")
+        );
+    }
+    let state = state(write);
     let user = write.user.as_deref().unwrap_or("–");
     format!("{}\t{}\t{user}\t{what}\t{state}\n", write.ticket, moment(write.deferred_ms))
+}
+
+/// Returns whether the write waits, or why it was refused.
+pub(super) fn state(write: &DeferredWrite) -> String {
+    let Some(refusal) = write.refusal else { return "waiting".into() };
+    let part = failed(write).map(|part| format!(" ({})", part.text)).unwrap_or_default();
+    format!("refused: {refusal}{part}{}", if write.cause.otherwise_ran { "; its else has run" } else { "" })
+}
+
+fn failed(write: &DeferredWrite) -> Option<Part> {
+    match write.cause.failed? {
+        Failed::Condition(at) => write.intent.conditions.get(at as usize).map(condition),
+        Failed::Change(at) => write.intent.changes.get(at as usize).map(change),
+    }
 }
 
 fn condition(Condition { range, test }: &Condition) -> Part {
@@ -180,6 +203,7 @@ mod tests {
                 Action::Typed(TypedAction::Add(tea, -2)),
                 Action::Put { key: "note".into(), value: note, lifetime: Lifetime::Millis(5000) },
             ],
+            otherwise: Vec::new(),
         };
         let write = DeferredWrite::new("3-17".parse().unwrap(), None, 0, intent, Some(Refusal::Condition));
 

@@ -2,9 +2,11 @@
 
 mod document;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
-use duet_client::{Batch, Client, ClientError, DeferredWrite, Error, Namespace, NodeId, Stamp, Submitted, Ticket};
+use duet_client::{
+    Batch, Client, ClientError, DeferredWrite, Error, Fate, Namespace, NodeId, Stamp, Submitted, Ticket,
+};
 use duet_command::{
     args::Reading,
     failure::{Exit, Failure},
@@ -26,6 +28,10 @@ pub(super) async fn run(client: &Client, args: &Deferred, printer: Printer) -> R
         find(&namespace, ticket).await?;
         namespace.dismiss_deferred(ticket).await?;
         print_dismissed(1, printer)?;
+    } else if let Some(ticket) = args.fate {
+        fate(&namespace, ticket, if args.wait { Duration::MAX } else { Duration::ZERO }, printer).await?;
+    } else if args.follow {
+        follow(client, &namespace, printer).await?;
     } else if args.dismiss_all {
         dismiss_all(&namespace, args, printer).await?;
     } else {
@@ -86,10 +92,7 @@ async fn list(client: &Client, namespace: &Namespace, only_refused: bool, printe
     let mut next = writes.next().await.transpose()?.map(Ok);
     // The writes of a deleted namespace stay. Without any, the name is probably mistyped.
     if next.is_none() && writes.silent().is_empty() {
-        let name = namespace.name();
-        if client.topology().await?.namespaces.iter().all(|info| info.name != *name) {
-            return Err(Error::NamespaceNotFound { name: name.clone() }.into());
-        }
+        check_exists(client, namespace).await?;
     }
     if printer.json() {
         printer.bytes(b"{\"writes\":[")?;
@@ -126,15 +129,62 @@ async fn list(client: &Client, namespace: &Namespace, only_refused: bool, printe
     Ok(failure.exit)
 }
 
+async fn check_exists(client: &Client, namespace: &Namespace) -> Result<(), Failure> {
+    let name = namespace.name();
+    match client.topology().await?.namespaces.iter().any(|info| info.name == *name) {
+        true => Ok(()),
+        false => Err(Error::NamespaceNotFound { name: name.clone() }.into()),
+    }
+}
+
+/// Prints a line for each refusal.
+async fn follow(client: &Client, namespace: &Namespace, printer: Printer) -> Result<(), Failure> {
+    check_exists(client, namespace).await?;
+    let mut refusals = namespace.refusals();
+    loop {
+        let write = refusals.next().await?;
+        let line = if printer.json() { format!("{}\n", document::json(&write)) } else { document::line(&write) };
+        if !printer.more(line.as_bytes())? {
+            return Ok(());
+        }
+    }
+}
+
+async fn fate(namespace: &Namespace, ticket: Ticket, patience: Duration, printer: Printer) -> Result<(), Failure> {
+    match namespace.await_fate(ticket, patience).await?.ok_or_else(|| not_listed(namespace, ticket, None))? {
+        Fate::Waiting(write) | Fate::Refused(write) => {
+            printer.answer(&document::json(&write), || document::state(&write))
+        }
+        other => {
+            printer.answer(&json!({ "ticket": ticket.to_string(), "state": other.code() }), || other.code().into())
+        }
+    }
+}
+
+fn not_listed(namespace: &Namespace, ticket: Ticket, fate: Option<&str>) -> Failure {
+    let why = fate.map_or("its node does not know this ticket".into(), |fate| format!("it was {fate}"));
+    Failure::not_found(format!("namespace {} lists no write {ticket}; {why}", namespace.name()))
+}
+
 /// Returns the field `error` of a failure's document.
 pub(super) fn error_of(failure: &Failure) -> Value {
     failure.document().parse::<Value>().unwrap_or_default()["error"].take()
 }
 
 /// Prints a write from the outbox of a disk that has left the cluster.
-pub(super) fn print_lost(name: &NamespaceName, write: &DeferredWrite, printer: Printer) -> Result<(), Failure> {
-    let json = json!({ "namespace": name, "deferred": document::json(write) });
-    printer.answer(&json, || format!("{name}\tdeferred\t{}", document::line(write).trim_end()))
+pub(super) fn print_lost(
+    name: &NamespaceName,
+    write: &DeferredWrite,
+    is_decided: bool,
+    printer: Printer,
+) -> Result<(), Failure> {
+    let json = json!({ "namespace": name, "deferred": document::json(write), "decided_since": is_decided });
+    let note = if is_decided && write.refusal.is_none() {
+        "\t(a write with this ticket has run since, or was refused)"
+    } else {
+        ""
+    };
+    printer.answer(&json, || format!("{name}\tdeferred\t{}{note}", document::line(write).trim_end()))
 }
 
 fn summary(waiting: u64, refused: u64, only_refused: bool) -> String {
@@ -156,10 +206,9 @@ fn silence(silent: &BTreeMap<NodeId, ClientError>) -> Option<Failure> {
 }
 
 async fn find(namespace: &Namespace, ticket: Ticket) -> Result<DeferredWrite, Failure> {
-    namespace.deferred_write(ticket).await?.ok_or_else(|| {
-        let name = namespace.name();
-        Failure::not_found(format!("namespace {name} lists no write {ticket}; it may have run, or been dismissed"))
-    })
+    let fate = namespace.fate(ticket).await?;
+    let code = fate.as_ref().map(Fate::code);
+    fate.and_then(Fate::into_write).ok_or_else(|| not_listed(namespace, ticket, code))
 }
 
 async fn run_again(namespace: &Namespace, ticket: Ticket, printer: Printer) -> Result<(), Failure> {
@@ -184,10 +233,14 @@ async fn dismiss_all(namespace: &Namespace, args: &Deferred, printer: Printer) -
     let mut writes = namespace.deferred().only_refused();
     let mut dismissed = 0;
     let progress = |dismissed| format!("dismissed {}", counted(dismissed, "refused write"));
-    while let Some(write) = writes.next().await {
-        let dismiss = async { namespace.dismiss_deferred(write?.ticket).await };
-        dismiss.await.map_err(|error| Failure::from(error).context(progress(dismissed)))?;
-        dismissed += 1;
+    // The first ticket and the last number of each node.
+    let mut ranges = BTreeMap::new();
+    while let Some(DeferredWrite { ticket, .. }) = writes.next().await.transpose()? {
+        ranges.entry(ticket.node).or_insert((ticket, 0)).1 = ticket.number;
+    }
+    for (first, last) in ranges.into_values().filter(|(first, _)| !writes.silent().contains_key(&first.node)) {
+        let done = namespace.dismiss_deferred_range(first, last).await;
+        dismissed += done.map_err(|error| Failure::from(error).context(progress(dismissed)))?;
     }
     match silence(writes.silent()) {
         Some(failure) => Err(failure.context(progress(dismissed))),

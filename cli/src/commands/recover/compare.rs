@@ -9,7 +9,9 @@ use duet_command::{
     output::{Printer, counted, say},
 };
 use duet_proto::{
-    row::is_bookkeeping,
+    NodeId, Record,
+    deferred::{Mark, OutboxPage},
+    row::{OUTBOX_MARKS, is_bookkeeping},
     snapshot::{Capture, Coverage, SavedNamespace},
 };
 use duet_snapshot::Frame;
@@ -30,12 +32,13 @@ pub(super) async fn run(client: &Client, file: &Path, printer: Printer) -> Resul
     let mut sources = Sources::new(client, false, false);
     let mut compared = 0;
     let mut found = 0;
+    let mut outboxes = BTreeMap::<_, Vec<_>>::new();
+    let mut marks = BTreeMap::new();
     loop {
         let saved = match input.read()? {
             Frame::Begin(saved) => saved,
-            Frame::Deferred(name, writes) => {
-                found += writes.len() as u64;
-                writes.iter().try_for_each(|write| deferred::print_lost(&name, write, printer))?;
+            Frame::Deferred(name, page) => {
+                outboxes.entry(name).or_default().extend(OutboxPage::from(*page).writes);
                 continue;
             }
             Frame::Finish => break,
@@ -51,8 +54,18 @@ pub(super) async fn run(client: &Client, file: &Path, printer: Printer) -> Resul
 
         let source = sources.open(info).await?;
         let shared = shared_writes(&saved, &source.capture);
-        found += compare(&mut input, source, LostWrites::new(&saved.name, &saved.coverage, &shared), printer).await?;
+        let lost = LostWrites::new(&saved.name, &saved.coverage, &shared);
+        let (count, mark) = compare(&mut input, source, lost, saved.source, printer).await?;
+        marks.insert(saved.name.clone(), mark);
+        found += count;
         compared += 1;
+    }
+    for (name, writes) in &outboxes {
+        found += writes.len() as u64;
+        let is_decided = |number| marks.get(name).is_some_and(|mark| number <= *mark);
+        writes
+            .iter()
+            .try_for_each(|write| deferred::print_lost(name, write, is_decided(write.ticket.number), printer))?;
     }
     say(format!(
         "the survivors did not have {}, in {}",
@@ -66,25 +79,31 @@ pub(super) async fn run(client: &Client, file: &Path, printer: Printer) -> Resul
 fn shared_writes(on_disk: &SavedNamespace, present: &Capture) -> Coverage {
     match present.recoveries.iter().find(|one| one.generation.is_lost(on_disk.source)) {
         Some(recovery) => recovery.coverage.clone(),
-        // The only member may have a clone, whose versions look like those of the original.
-        None if on_disk.settings.replication.members == 1 => Coverage::default(),
+        // The only member may have a clone, whose versions look like those of the original. So do those of an outvoted disk.
+        None if on_disk.settings.replication.members == 1 || on_disk.covers.is_empty() => Coverage::default(),
         None => present.saved.coverage.clone(),
     }
 }
 
-/// Lists the lost writes of one namespace. Returns their number.
+/// Lists the lost writes of one namespace. Returns their number, and the last ticket of `node` that the cluster has decided.
 async fn compare(
     input: &mut Input,
     mut source: Source,
     mut lost: LostWrites<'_>,
+    node: NodeId,
     printer: Printer,
-) -> Result<u64, Failure> {
+) -> Result<(u64, u64), Failure> {
     let mut found = 0;
+    let mut mark = 0;
+    let end_of_mark = [&node.0.to_be_bytes()[..], &[u8::MAX]].concat();
     let mut print = |writes: Vec<LostWrite<'_>>| {
         found += writes.len() as u64;
         writes.iter().try_for_each(|write| printer.answer(write, || write.render()))
     };
-    let mut add = |key: &Bytes, on_disk: Option<&_>, present: Option<&_>| {
+    let mut add = |key: &Bytes, on_disk: Option<&_>, present: Option<&Record>| {
+        if key.strip_prefix(OUTBOX_MARKS).and_then(|rest| rest.get(8..)) == Some(&end_of_mark) {
+            mark = Mark::of(present.and_then(Record::live)).map_or(mark, |found| found.number.max(mark));
+        }
         if is_bookkeeping(key) { Vec::new() } else { lost.add(key, on_disk, present) }
     };
     while let Frame::Block(block) = input.read()? {
@@ -100,5 +119,5 @@ async fn compare(
         print(add(&key, None, Some(&present)))?;
     }
     print(lost.end_element())?;
-    Ok(found)
+    Ok((found, mark))
 }

@@ -8,6 +8,9 @@ use duet_proto::NodeId;
 use super::enrolment::signers;
 use crate::catalog::View;
 
+/// The reason for the refusal of a disk that has writes which the cluster has lost.
+pub(crate) const OUTVOTED: &str =
+    "most nodes have returned to earlier disks, and have continued without the writes of this one";
 const BY_HAND: &str = "and set this machine up with the new id, its certificate and an empty data directory";
 
 /// Returns the steps that give the place of a node to a new one on the same machine.

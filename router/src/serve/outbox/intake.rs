@@ -1,30 +1,57 @@
-//! A write that may be deferred: it runs as usual if it can, and otherwise becomes an entry of the outbox.
+//! Receives the writes that may be deferred. One task for each outbox gives them their turns.
+//!
+//! ```text
+//!                 ┌─ the outbox is empty ─► fresh replay ─► the result, within 1.4 s
+//!   write ─► queue                               │ no answer
+//!                 └─ writes wait, or no link ────┴────────► entry ─► sync ─► ticket
+//! ```
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::VecDeque, time::Duration};
 
-use duet_engine_strong::Recall;
 use duet_proto::{
-    Action, Answer, Check, Class, Comparison, Condition, DataRequest, EpochId, Error, Expect, Hlc, KeyRange, Kind,
-    Lifetime, Meta, Outcome, Resource, Rules, Test, TypedAction, Who, WriteId,
-    deferred::{Defer, Intent, Ticket, cannot_defer},
-    limits, planted_bug,
-    readable::{count, size},
+    Answer, Class, DataRequest, EpochId, Error, Level, Meta, Outcome, Who,
+    deferred::{Defer, Intent, Ticket},
+    planted_bug,
 };
-use duet_store::{Batch, Standing, StoreError};
-use duet_typed::Stored;
-use tokio::time::{Instant, timeout_at};
+use duet_store::{Batch, StoreError};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout_at},
+};
 
-use super::{
-    Outbox, accepts,
-    overlay::{self, Effect, Shown, Target},
-    replay::REPLAYED,
-    rows::Entry,
-};
+use super::{Numbers, Outbox, accepts, draft::Draft, fresh, knows_terms, replay::REPLAYED, tickets};
 use crate::{cluster::Cluster, serve::Serving};
 
-/// The longest time for which a write waits until the last entries have run. Otherwise a steady load would keep the outbox from
-/// ever becoming empty.
-const LAST_ENTRIES: Duration = Duration::from_secs(2);
+/// The time in which a write gets its result. After that, it gets a ticket.
+const ANSWER_TIME: Duration = Duration::from_millis(1400);
+
+/// A write that waits for its turn.
+pub(super) struct Queued {
+    pub(super) write: Submission,
+    pub(super) reply: oneshot::Sender<Result<Decision, Error>>,
+}
+
+/// A write that may be deferred.
+#[derive(Clone)]
+pub(super) struct Submission {
+    pub(super) id: EpochId,
+    pub(super) user: Who,
+    pub(super) request: DataRequest,
+    pub(super) intent: Intent,
+    /// The end of the wait for a result.
+    pub(super) until: Instant,
+    pub(super) deadline: Instant,
+}
+
+/// The end of a write's turn.
+pub(super) enum Decision {
+    /// It has run.
+    Ran(Box<Answer>),
+    /// It is the entry with this number, which may not be synced yet.
+    Stored(u64),
+    /// It has not run, and must take the ordinary way.
+    Ordinary,
+}
 
 /// Runs a write that allows a deferral. `ordinary` runs it without one.
 pub(crate) async fn write(
@@ -37,36 +64,43 @@ pub(crate) async fn write(
     let cluster = &*serving.cluster;
     request.validate(cluster.config.value_max)?;
     let intent = Intent::of(&request.op)?;
+    if !intent.otherwise.is_empty() && !knows_terms(cluster) {
+        let what = "deferred writes with changes for a refusal".into();
+        return Err(Error::NeedsUpgrade { what, needs: Level::NEWEST, has: cluster.view().cluster_level().level });
+    }
     let id = deferring_epoch(cluster, request);
     let name = &request.namespace;
     let Some(outbox) = id.map(|_| serving.outboxes.open(name)).or_else(|| serving.outboxes.get(name)) else {
         return ordinary.await;
     };
-    let intake = Intake { serving, outbox: &outbox, user, request, intent, deadline };
+    let began = Instant::now();
+    let until = began + ANSWER_TIME.min(deadline.saturating_duration_since(began) * 3 / 4);
+    let intake = Intake { cluster, outbox: &outbox, request };
 
     let is_repeated = request.options.defer == Defer::Repeated;
-    if let Some(answer) = intake.recognize(is_repeated).await? {
+    if is_repeated && let Some(answer) = intake.recognize().await? {
         return Ok(answer);
     }
-    // This copy can neither queue behind the waiting writes nor overtake them.
-    if is_repeated && !intake.becomes_empty().await {
+    // Under a steady load, the outbox would never become empty if new writes did not wait for its last entries.
+    let is_empty = intake.becomes_empty(began + (until - began) / 2).await;
+    let Some(id) = id.filter(|_| !is_repeated) else {
+        planted_bug!(cluster, OvertakesOutbox, return ordinary.await);
+        // This write can neither queue behind the waiting writes nor overtake them.
         let why = "its earlier deferred writes must run first".into();
-        return Err(Error::Unavailable { node: cluster.config.me, why });
-    }
-    let id = id.filter(|_| !is_repeated);
-    if let Some(id) = id
-        && !intake.becomes_empty().await
-        && let Some(answer) = intake.defer(id).await?
-    {
+        return if is_empty { ordinary.await } else { Err(Error::Unavailable { node: cluster.config.me, why }) };
+    };
+
+    let submission =
+        || Submission { id, user: user.clone(), request: request.clone(), intent: intent.clone(), until, deadline };
+    // Before feature level 6, no write is fresh. It is deferred only after a certain refusal.
+    let is_ordinary_first = is_empty && !knows_terms(cluster);
+    if !is_ordinary_first && let Some(answer) = intake.submit(submission()).await? {
         return Ok(answer);
     }
-
-    match (ordinary.await, id) {
-        (Err(error @ Error::NoQuorum { .. }), Some(id)) => intake.defer(id).await?.ok_or(error),
-        (Err(error), Some(_)) if error.class() == Class::Unknown => {
-            intake.recognize(true).await.ok().flatten().ok_or(error)
-        }
-        (answer, _) => answer,
+    match ordinary.await {
+        Err(error @ Error::NoQuorum { .. }) if is_ordinary_first => intake.submit(submission()).await?.ok_or(error),
+        Err(error) if error.class() == Class::Unknown => intake.recognize().await.ok().flatten().ok_or(error),
+        answer => answer,
     }
 }
 
@@ -75,281 +109,164 @@ fn deferring_epoch(cluster: &Cluster, request: &DataRequest) -> Option<EpochId> 
     let view = cluster.view();
     let record = &view.namespace(&request.namespace)?.record;
     let is_current = [record.epoch, Default::default()].contains(&request.epoch)
-        && request.attempt.is_none_or(|attempt| attempt.epoch == record.epoch);
+        && request.attempt.is_none_or(|attempt| attempt.epoch == record.epoch)
+        && request.options.namespace_id.is_none_or(|id| id == record.id);
     (is_current && accepts(cluster, &view, record)).then_some(EpochId { namespace: record.id, epoch: record.epoch })
 }
 
 struct Intake<'a> {
-    serving: &'a Serving,
+    cluster: &'a Cluster,
     outbox: &'a Outbox,
-    user: &'a Who,
     request: &'a DataRequest,
-    intent: Intent,
-    deadline: Instant,
 }
 
 impl Intake<'_> {
-    /// Returns the ticket of an earlier copy. Without one, `may_run` notes that this copy may be in the log: no other may be deferred then.
-    async fn recognize(&self, may_run: bool) -> Result<Option<Answer>, Error> {
-        let Intake { serving, outbox, .. } = self;
+    /// Returns the ticket of an earlier copy. Without one, it notes that this copy may be in the log: no other may be deferred then.
+    async fn recognize(&self) -> Result<Option<Answer>, Error> {
+        let Intake { cluster, outbox, .. } = self;
+        let fault = |error: StoreError| error.at(cluster.config.me);
         let Some(attempt) = &self.request.attempt else { return Ok(None) };
         let turn = outbox.turn.lock().await;
-        let number =
-            outbox.rows.number_of(&**serving.cluster.strong.store(), attempt).map_err(|error| self.fault(error))?;
+        let number = outbox.rows.number_of(&**cluster.strong.store(), attempt).map_err(fault)?;
         if number.is_none() {
-            if !may_run {
-                return Ok(None);
-            }
             let mut batch = Batch::new();
-            outbox.rows.note_proposal(&mut batch, attempt, serving.cluster.clock.latest_ms());
-            serving.cluster.strong.store().write(batch).map_err(|error| self.fault(error))?;
+            outbox.rows.note_proposal(&mut batch, attempt, cluster.clock.latest_ms());
+            cluster.strong.store().write(batch).map_err(fault)?;
         }
         drop(turn);
 
-        outbox.sync(&serving.cluster).await.map_err(unknown)?;
+        outbox.sync(cluster).await.map_err(unknown)?;
         Ok(number.map(|number| self.ticket(number)))
     }
 
     /// Returns whether no entry waits. If the last ones are about to run, it waits for them.
-    async fn becomes_empty(&self) -> bool {
-        let mut progress = self.outbox.progress.subscribe();
-        let decided = progress.wait_for(|progress| {
-            !progress.is_draining || !(1..=REPLAYED.get() as u64).contains(&progress.totals.waiting)
-        });
-        let patience = LAST_ENTRIES.min(self.deadline.saturating_duration_since(Instant::now()) / 2);
-        let _ = timeout_at(Instant::now() + patience, decided).await;
+    async fn becomes_empty(&self, until: Instant) -> bool {
+        if self.outbox.totals().waiting > 0 {
+            let mut progress = self.outbox.progress.subscribe();
+            let decided = progress.wait_for(|progress| {
+                !progress.is_draining || !(1..=REPLAYED.get() as u64).contains(&progress.totals.waiting)
+            });
+            let _ = timeout_at(until, decided).await;
+        }
         self.outbox.totals().waiting == 0
     }
 
-    /// Stores the write. Returns `None` if it must take the ordinary way.
-    async fn defer(&self, id: EpochId) -> Result<Option<Answer>, Error> {
-        let Intake { serving, outbox, .. } = self;
-        let turn = outbox.turn.lock().await;
-        let number = match self.earlier_copy(id).map_err(|error| self.fault(error))? {
-            EarlierCopy::Ran(result) => return result.map(|outcome| Some(self.answer(outcome))),
-            EarlierCopy::MayRun => return Ok(None),
-            EarlierCopy::Waits(number) => number,
-            // The ordinary way has the error for a full disk.
-            EarlierCopy::None if serving.cluster.monitor.sensors.get().is_some_and(|sensors| sensors.free() == 0) => {
-                return Ok(None);
-            }
-            EarlierCopy::None => self.add(id).await?,
-        };
-        drop(turn);
+    /// Returns the result or the ticket of a write, or `None` if it must take the ordinary way.
+    async fn submit(&self, write: Submission) -> Result<Option<Answer>, Error> {
+        let Intake { cluster, outbox, .. } = self;
+        let (reply, decided) = oneshot::channel();
+        outbox.queue.lock().push(Queued { write, reply });
+        outbox.has_queued.notify_one();
 
-        planted_bug!(serving.cluster, TicketsBeforeSync, {
+        let number = match decided.await.map_err(|_| unknown(StoreError::Closed))?? {
+            Decision::Ran(answer) => return Ok(Some(*answer)),
+            Decision::Ordinary => return Ok(None),
+            Decision::Stored(number) => number,
+        };
+        planted_bug!(cluster, TicketsBeforeSync, {
             outbox.progress.send_modify(|progress| progress.synced = number);
             return Ok(Some(self.ticket(number)));
         });
-        outbox.sync(&serving.cluster).await.map_err(unknown)?;
+        outbox.sync(cluster).await.map_err(unknown)?;
         Ok(Some(self.ticket(number)))
     }
 
-    fn earlier_copy(&self, id: EpochId) -> Result<EarlierCopy, StoreError> {
-        let Intake { serving, outbox, .. } = self;
-        let Some(attempt) = self.request.attempt else { return Ok(EarlierCopy::None) };
-        let store = &**serving.cluster.strong.store();
-        if let Some(number) = outbox.rows.number_of(store, &attempt)? {
-            return Ok(EarlierCopy::Waits(number));
-        }
-        // Only an idempotency key can come again as a first copy. The replica has the answer once its entry is deleted.
-        if self.request.options.has_idempotency_key
-            && let Recall::Ran(result) =
-                serving.cluster.strong.recall(id.namespace, id.epoch, &WriteId { seen: u64::MAX, ..attempt })?
-        {
-            return Ok(EarlierCopy::Ran(result));
-        }
-        Ok(if outbox.rows.was_proposed(store, &attempt)? { EarlierCopy::MayRun } else { EarlierCopy::None })
-    }
-
-    /// Adds an entry, and returns its number. The caller has the turn.
-    async fn add(&self, id: EpochId) -> Result<u64, Error> {
-        let Intake { serving, outbox, intent, .. } = self;
-        let shown = self.show(id).await?;
-        for condition in &intent.conditions {
-            let shown = &shown[&Target::of_condition(condition)];
-            if !holds(&condition.test, shown) {
-                let version = shown.stamp.filter(|_| shown.effect.is_none()).unwrap_or_default();
-                return Err(Error::CompareFailed { found: shown.value.is_some().then_some(version) });
-            }
-        }
-
-        let (unchanged_or_ended, unchanged) =
-            intent.changes.iter().filter_map(|change| unchanged(change, &shown)).partition(
-                |condition| matches!(Target::of_condition(condition), key @ Target::Key(_) if shown[&key].has_ttl),
-            );
-        let mut totals = outbox.totals();
-        let entry = Entry {
-            number: totals.last + 1,
-            namespace: id.namespace,
-            epoch: id.epoch,
-            user: self.user.clone(),
-            deferred_ms: serving.cluster.clock.latest_ms(),
-            is_time_confirmed: serving.cluster.clock.standing() == Standing::Confirmed,
-            attempt: self.request.attempt,
-            owner: self.request.options.key_owner,
-            unchanged,
-            unchanged_or_ended,
-            intent: intent.clone(),
-            refusal: None,
-        };
-        self.check_plain_keys(id)?;
-        self.check_room(&entry)?;
-
-        let mut batch = Batch::new();
-        outbox.rows.add(&mut batch, &entry, &effects(&entry, &shown), &mut totals);
-        outbox.write(&serving.cluster, batch, totals).map_err(unknown)?;
-        Ok(entry.number)
-    }
-
-    /// Returns all targets of the write as this node shows them.
-    async fn show(&self, id: EpochId) -> Result<BTreeMap<Target, Shown>, Error> {
-        let Intake { serving, outbox, request, intent, deadline, .. } = self;
-        let changed = intent.changes.iter().flat_map(Target::of_change);
-        let mut needs_value = BTreeMap::from_iter(changed.map(|target| (target, false)));
-        for condition in &intent.conditions {
-            *needs_value.entry(Target::of_condition(condition)).or_default() |=
-                matches!(condition.test, Test::Value(..));
-        }
-
-        let reads = needs_value.iter().map(|(target, needs_value)| (target.clone(), target.read(!needs_value)));
-        let reading = overlay::show(serving, outbox, id.namespace, request, reads.collect(), *deadline).await?;
-        let Meta { epoch, mode, .. } = reading.answer.meta;
-        if epoch != id.epoch {
-            return Err(Error::EpochChanged { namespace: request.namespace.clone(), epoch, mode });
-        }
-        Ok(needs_value.into_keys().zip(reading.shown).collect())
-    }
-
-    /// Refuses at once what the replay would refuse: a put or a delete of a key with a typed value.
-    fn check_plain_keys(&self, id: EpochId) -> Result<(), Error> {
-        let rows = Stored::new(&**self.serving.cluster.strong.store(), id.namespace);
-        let now = Hlc::from_millis(self.serving.cluster.clock.now_ms());
-        for change in &self.intent.changes {
-            let [Target::Key(key)] = &Target::of_change(change)[..] else { continue };
-            match (duet_typed::check_plain(&rows, key, now, Rules::NEWEST), change) {
-                (Ok(()), _) => {}
-                (Err(duet_typed::Fault::Refused(_)), Action::Delete { .. }) => {
-                    return Err(cannot_defer("deletes of a counter, a set or a map"));
-                }
-                (Err(duet_typed::Fault::Refused(error)), _) => return Err(error),
-                (Err(fault), _) => return Err(self.fault(fault.into())),
-            }
-        }
-        Ok(())
-    }
-
-    fn check_room(&self, entry: &Entry) -> Result<(), Error> {
-        let limit = limits::TXN_BYTES as u64;
-        if entry.size() > limit {
-            return Err(Error::TooLarge { what: Resource::TransactionBytes, size: entry.size(), limit });
-        }
-
-        let all = self.serving.outboxes.all.lock();
-        let totals = || all.values().map(|outbox| outbox.totals());
-        let writes: u64 = totals().map(|totals| totals.waiting + totals.refused).sum();
-        let bytes: u64 = totals().map(|totals| totals.bytes).sum();
-        if writes >= limits::OUTBOX_WRITES || bytes + entry.size() > limits::OUTBOX_BYTES {
-            let why = format!("its outbox is full, with {} deferred writes in {}", count(writes), size(bytes));
-            return Err(Error::Overloaded { why });
-        }
-        Ok(())
-    }
-
     fn ticket(&self, number: u64) -> Answer {
-        self.answer(Outcome::Deferred(Ticket { node: self.serving.cluster.config.me, number }))
-    }
-
-    fn answer(&self, outcome: Outcome) -> Answer {
+        let outcome = Outcome::Deferred(Ticket { node: self.cluster.config.me, number });
         Answer { outcome, meta: Meta { epoch: self.request.epoch, ..Meta::default() } }
-    }
-
-    fn fault(&self, error: StoreError) -> Error {
-        error.at(self.serving.cluster.config.me)
     }
 }
 
-/// The fate of another copy of a write.
-enum EarlierCopy {
-    None,
-    Waits(u64),
-    MayRun,
-    Ran(Box<Result<Outcome, Error>>),
+/// Gives the queued writes of an outbox their turns. Never ends.
+pub(super) async fn serve(serving: &Serving, outbox: &Outbox) {
+    loop {
+        outbox.has_queued.notified().await;
+        let mut numbers = outbox.turn.lock().await;
+        let queued = std::mem::take(&mut *outbox.queue.lock());
+        let mut turn = Turn { serving, outbox, numbers: &mut numbers };
+
+        let mut writes = VecDeque::new();
+        for Queued { write, reply } in queued {
+            match turn.earlier_copy(&write).map_err(|error| error.at(serving.cluster.config.me)).transpose() {
+                Some(decided) => drop(reply.send(decided)),
+                None => writes.push_back(Queued { write, reply }),
+            }
+        }
+
+        // These may be in the log under their numbers, so they must get their entries before any other write.
+        for (number, Queued { write, reply }) in Box::pin(fresh::run(&mut turn, &mut writes)).await {
+            drop(reply.send(turn.store(&write, Some(number)).await));
+        }
+        for Queued { write, reply } in writes {
+            drop(reply.send(turn.store(&write, None).await));
+        }
+        if outbox.totals().waiting > 0 {
+            // A client that has left would not sync its entry, and the replay would wait for ever.
+            drop(outbox.sync(&serving.cluster));
+        }
+    }
+}
+
+/// The right to number the writes of an outbox.
+pub(super) struct Turn<'a> {
+    pub(super) serving: &'a Serving,
+    pub(super) outbox: &'a Outbox,
+    pub(super) numbers: &'a mut Numbers,
+}
+
+impl Turn<'_> {
+    /// Returns the decision that follows from another copy of a write.
+    fn earlier_copy(&mut self, write: &Submission) -> Result<Option<Decision>, StoreError> {
+        let Turn { serving, outbox, .. } = *self;
+        let cluster = &*serving.cluster;
+        let store = &**cluster.strong.store();
+        if self.numbers.above_copies_of != Some(write.id.namespace) {
+            let last = tickets::last_copy(store, write.id.namespace, cluster.config.me)?;
+            outbox.progress.send_modify(|progress| progress.totals.last = progress.totals.last.max(last));
+            self.numbers.above_copies_of = Some(write.id.namespace);
+        }
+
+        let Some(attempt) = &write.request.attempt else { return Ok(None) };
+        if let Some(number) = outbox.rows.number_of(store, attempt)? {
+            return Ok(Some(Decision::Stored(number)));
+        }
+        Ok(outbox.rows.was_proposed(store, attempt)?.then_some(Decision::Ordinary))
+    }
+
+    /// Adds the entry of a write. One that was `sent` under a number may have run, so it gets an entry in any case.
+    async fn store(&mut self, write: &Submission, sent: Option<u64>) -> Result<Decision, Error> {
+        let Turn { serving, outbox, .. } = *self;
+        let cluster = &*serving.cluster;
+        if sent.is_none() {
+            // Two copies may have been in the same queue.
+            if let Some(decided) = self.earlier_copy(write).map_err(|error| error.at(cluster.config.me))? {
+                return Ok(decided);
+            }
+            // The ordinary way has the error for a full disk.
+            if cluster.monitor.sensors.get().is_some_and(|sensors| sensors.free() == 0) {
+                return Ok(Decision::Ordinary);
+            }
+        }
+
+        let mut totals = outbox.totals();
+        let number = sent.unwrap_or(totals.last + 1);
+        let has_terms = sent.is_some() || outbox.has_terms(cluster);
+        let draft = Draft { serving, outbox, write, number, has_terms };
+        let (entry, effects) = if sent.is_some() { draft.of_sent().await } else { draft.checked().await? };
+
+        let mut batch = Batch::new();
+        outbox.rows.add(&mut batch, &entry, &effects, &mut totals);
+        if has_terms {
+            let continued = self.numbers.issued.as_ref().filter(|series| series.end() + 1 == number);
+            let series = continued.map_or(number, |series| *series.start())..=number;
+            outbox.rows.note_issued(&mut batch, self.numbers.issued.insert(series));
+        }
+        outbox.progress.send_modify(|progress| progress.has_terms = has_terms);
+        outbox.write(cluster, batch, totals).map_err(unknown)?;
+        Ok(Decision::Stored(number))
+    }
 }
 
 fn unknown(error: StoreError) -> Error {
     Error::OutcomeUnknown { why: format!("the outbox cannot be written: {error}") }
-}
-
-fn holds(test: &Test, shown: &Shown) -> bool {
-    match test {
-        Test::State(Expect::Absent) => shown.value.is_none(),
-        Test::State(Expect::Present) => shown.value.is_some(),
-        Test::State(Expect::Stamp(stamp)) => shown.effect.is_none() && shown.stamp == Some(*stamp),
-        Test::Value(comparison, other) => shown.value.as_ref().is_some_and(|value| comparison.holds(value, other)),
-        Test::Element(_, _, check) => {
-            check.holds_for(shown.value.as_ref(), shown.stamp.filter(|_| shown.effect.is_none()))
-        }
-        _ => false,
-    }
-}
-
-/// Returns the condition that a change replaces only what this node shows. Additions and new members replace nothing.
-fn unchanged(change: &Action, shown: &BTreeMap<Target, Shown>) -> Option<Condition> {
-    let target = Target::of_change(change).into_iter().next()?;
-    let Shown { value, stamp, effect, has_ttl } = shown.get(&target)?.clone();
-    match (change, target) {
-        (_, Target::Key(key)) => {
-            // A value that has ended here may not have ended in the log yet.
-            let value = value.or(effect.as_ref().filter(|_| has_ttl).and_then(|effect| effect.value.clone()));
-            let test = match (value, stamp.filter(|_| effect.is_none())) {
-                (None, _) => Test::State(Expect::Absent),
-                (Some(_), Some(stamp)) => Test::State(Expect::Stamp(stamp)),
-                // The value of a waiting write has no version yet.
-                (Some(value), None) => Test::Value(Comparison::Equal, value),
-            };
-            Some(Condition { range: KeyRange::key(key), test })
-        }
-        (Action::Typed(TypedAction::Put(..)), Target::Element(element)) if element.kind == Kind::Set => None,
-        (Action::Typed(TypedAction::Remove(_)), Target::Element(element)) if element.kind == Kind::Set => {
-            value.is_none().then(|| Condition::on(element, Check::Absent))
-        }
-        (Action::Typed(TypedAction::Put(..) | TypedAction::Remove(_)), Target::Element(element)) => {
-            Some(Condition::on(element, value.map_or(Check::Absent, Check::Is)))
-        }
-        _ => None,
-    }
-}
-
-/// Returns the effects of an entry on its targets.
-fn effects(entry: &Entry, shown: &BTreeMap<Target, Shown>) -> Vec<(Target, Effect)> {
-    let mut effects = BTreeMap::new();
-    for change in &entry.intent.changes {
-        let targets = Target::of_change(change);
-        let is_known = |receipt: &Target| effects.contains_key(receipt) || shown[receipt].value.is_some();
-        if targets.get(1).is_some_and(is_known) {
-            continue;
-        }
-        for target in targets {
-            let is_receipt = matches!(target, Target::Receipt(..));
-            let earlier = shown[&target].effect.as_ref();
-            let effect = effects.entry(target).or_insert_with(|| earlier.map(Effect::next).unwrap_or_default());
-            match change {
-                _ if is_receipt => effect.replace(entry.number, Some(Default::default())),
-                Action::Typed(TypedAction::Add(_, amount) | TypedAction::AddOnce { amount, .. }) => {
-                    effect.add(*amount)
-                }
-                Action::Put { value, lifetime: Lifetime::Millis(ms), .. } => {
-                    effect.replace(entry.number, Some(value.clone()));
-                    effect.ends_ms =
-                        Some(if entry.is_time_confirmed { entry.deferred_ms.saturating_add(*ms) } else { u64::MAX });
-                }
-                Action::Put { value, .. } | Action::Typed(TypedAction::Put(_, value)) => {
-                    effect.replace(entry.number, Some(value.clone()));
-                }
-                _ => effect.replace(entry.number, None),
-            }
-        }
-    }
-    effects.into_iter().collect()
 }

@@ -2,23 +2,30 @@
 //!
 //! | module | task |
 //! | --- | --- |
-//! | `intake` | decides whether a write is deferred, and stores it |
-//! | `overlay` | the values of the replica, with the waiting writes on top |
+//! | `intake` | receives the writes that may be deferred |
+//! | `fresh` | runs them at once while the outbox is empty |
+//! | `draft` | turns a write into an entry, with what the node has seen |
+//! | `overlay`, `lists`, `watches` | the values of the replica, with the waiting writes on top |
+//! | `tickets` | lists the entries, tells their fates, and dismisses them |
 //! | `replay` | runs the waiting writes when there is a quorum |
 //! | `rows` | the rows on the disk, which outlive replicas and namespaces |
 
+mod draft;
+mod fresh;
 mod intake;
+mod lists;
 mod overlay;
 mod replay;
 mod rows;
+mod tickets;
+mod watches;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use duet_proto::{
-    Error, Mode, NamespaceName, NodeId,
-    deferred::{DeferredWrite, OutboxPage, OutboxRequest, OutboxStatus, Ticket},
-    portion::{PAGE_BYTES, Portion},
-    readable::counted,
+    Error, Level, Mode, NamespaceId, NamespaceName, NodeId, Problem, ProblemKind,
+    deferred::{MarkId, OutboxStatus},
+    readable::{counted, span},
 };
 use duet_store::{Batch, StoreError};
 use futures::future::join_all;
@@ -28,20 +35,29 @@ use tokio::{
     time::Instant,
 };
 
-use self::rows::{Entry, Rows, Totals};
-pub(crate) use self::{intake::write, overlay::read, replay::run};
+use self::{
+    intake::Queued,
+    rows::{Rows, Totals},
+};
+pub(crate) use self::{
+    intake::write,
+    overlay::read,
+    replay::run,
+    tickets::{answer, read_all},
+};
 use super::Serving;
 use crate::{
+    Planted,
     catalog::{NamespaceRecord, NamespaceState, View},
     cluster::{
         Cluster,
         calls::{self, Question, Reply},
-        engines,
+        engines, monitor,
     },
 };
 
-/// The writes in one page of a list.
-const LISTED: Portion = Portion::new("listed deferred writes", 1000, 2);
+/// A replay that has decided no write for this long is a problem.
+const STALLED: Duration = Duration::from_secs(15);
 /// The time that nodes nearby get to tell whether their outbox is empty.
 const PATIENCE: Duration = Duration::from_millis(1500);
 
@@ -56,9 +72,27 @@ pub(crate) struct Outboxes {
 
 struct Outbox {
     rows: Rows,
-    /// Held while the rows change.
-    turn: tokio::sync::Mutex<()>,
+    /// Held while the rows change, and while fresh writes are under way.
+    turn: tokio::sync::Mutex<Numbers>,
     progress: watch::Sender<Progress>,
+    /// The writes that wait for their turn.
+    queue: Mutex<Vec<Queued>>,
+    has_queued: Notify,
+    /// The last time at which the replay has made progress, and its last obstacle. `None` while it has nothing to do, or no link.
+    stall: Mutex<Option<(Instant, String)>>,
+}
+
+/// The state from which new writes get their numbers.
+#[derive(Default)]
+struct Numbers {
+    /// The last number that the disk has reserved for fresh writes.
+    reserved: u64,
+    /// The latest series of tickets.
+    issued: Option<RangeInclusive<u64>>,
+    /// The namespace whose copied refusals have lower numbers than all new writes.
+    above_copies_of: Option<NamespaceId>,
+    /// The mark after the last fresh write.
+    mark: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,13 +102,20 @@ struct Progress {
     synced: u64,
     /// Whether the last replay was answered.
     is_draining: bool,
+    /// Whether the waiting entries have terms. All of them share one mark, so only an empty outbox can change that.
+    has_terms: bool,
 }
 
 impl Outboxes {
     /// Opens the outboxes on a disk.
     pub(crate) fn load(&self, store: &dyn duet_store::View) -> Result<(), StoreError> {
-        for (name, totals) in rows::all_totals(store)? {
-            self.open(&name).progress.send_replace(Progress { totals, synced: totals.last, is_draining: false });
+        for (name, mut totals) in rows::all_totals(store)? {
+            let outbox = self.open(&name);
+            // Fresh writes may have used all reserved numbers.
+            totals.last = totals.last.max(outbox.rows.reserved(store)?);
+            let first = outbox.rows.waiting(store, totals.first)?.next();
+            let has_terms = first.is_some_and(|first| first.is_ok_and(|first| first.terms.is_some()));
+            outbox.progress.send_replace(Progress { totals, synced: totals.last, is_draining: false, has_terms });
         }
         Ok(())
     }
@@ -91,7 +132,14 @@ impl Outboxes {
     fn open(&self, name: &NamespaceName) -> Arc<Outbox> {
         let new = || {
             let rows = Rows::new(name.clone());
-            let outbox = Arc::new(Outbox { rows, turn: Default::default(), progress: Default::default() });
+            let outbox = Arc::new(Outbox {
+                rows,
+                turn: Default::default(),
+                progress: Default::default(),
+                queue: Mutex::default(),
+                has_queued: Notify::new(),
+                stall: Mutex::default(),
+            });
             self.new.lock().push(outbox.clone());
             self.wake.notify_one();
             outbox
@@ -107,6 +155,12 @@ impl Outboxes {
 impl Outbox {
     fn totals(&self) -> Totals {
         self.progress.borrow().totals
+    }
+
+    /// Returns whether a new entry gets terms.
+    fn has_terms(&self, cluster: &Cluster) -> bool {
+        let Progress { totals, has_terms, .. } = *self.progress.borrow();
+        if totals.waiting > 0 { has_terms } else { knows_terms(cluster) }
     }
 
     /// Writes rows with their new totals. The caller has the turn. The rows are visible at once, and durable after [`Outbox::sync`].
@@ -164,108 +218,37 @@ pub(crate) fn statuses(serving: &Serving) -> Vec<OutboxStatus> {
     all.into_iter().map(status).collect()
 }
 
-/// Lists or dismisses writes. The node that knows the client checks its permissions.
-pub(crate) async fn answer(
-    serving: &Serving,
-    name: &NamespaceName,
-    request: OutboxRequest,
-) -> Result<OutboxPage, Error> {
-    let cluster = &*serving.cluster;
-    let Some(outbox) = serving.outboxes.get(name) else { return Ok(OutboxPage::default()) };
-    let me = cluster.config.me;
-    match request {
-        OutboxRequest::List { from, limit, only_refused } => {
-            let most = LISTED.get().min(limit.max(1) as usize);
-            engines::off_thread(cluster, move |strong| {
-                let last_refused = only_refused.then(|| outbox.totals().last_refused);
-                Ok(list(
-                    &*strong.store().snapshot(),
-                    &outbox.rows,
-                    Ticket { node: me, number: from },
-                    most,
-                    last_refused,
-                ))
-            })
-            .await?
-            .map_err(|error| error.at(me))
-        }
-        OutboxRequest::Find(number) => {
-            let entry = outbox.rows.entry(&**cluster.strong.store(), number).map_err(|error| error.at(me))?;
-            Ok(OutboxPage { writes: Vec::from_iter(entry.map(|entry| listed(me, entry))), next: None })
-        }
-        OutboxRequest::Dismiss(number) => {
-            dismiss(cluster, &outbox, number).await?;
-            outbox.sync(&serving.cluster).await.map_err(|error| error.at(me))?;
-            Ok(OutboxPage::default())
-        }
-    }
-}
-
-/// Returns a page. With `last_refused`, it has only refused writes.
-fn list(
-    store: &dyn duet_store::View,
-    rows: &Rows,
-    from: Ticket,
-    most: usize,
-    last_refused: Option<u64>,
-) -> Result<OutboxPage, StoreError> {
-    let mut page = OutboxPage::default();
-    let mut bytes = 0;
-    for entry in rows.entries(store, from.number)? {
-        let entry = entry?;
-        if last_refused.is_some_and(|last| entry.number > last) {
-            break;
-        }
-        if page.writes.len() == most || bytes >= PAGE_BYTES.get() as u64 {
-            page.next = Some(entry.number);
-            break;
-        }
-        bytes += entry.size();
-        if last_refused.is_none() || entry.refusal.is_some() {
-            page.writes.push(listed(from.node, entry));
-        }
-    }
-    Ok(page)
-}
-
-/// Passes all writes on a disk to `take`, in pages.
-pub(crate) fn read_all<E: From<StoreError>>(
-    store: &dyn duet_store::View,
-    node: NodeId,
-    mut take: impl FnMut(&NamespaceName, Vec<DeferredWrite>) -> Result<(), E>,
-) -> Result<(), E> {
-    for (name, totals) in rows::all_totals(store)? {
-        let rows = Rows::new(name);
-        let mut next = (totals.waiting + totals.refused > 0).then_some(0);
-        while let Some(number) = next {
-            let page = list(store, &rows, Ticket { node, number }, LISTED.get(), None)?;
-            take(&rows.name, page.writes)?;
-            next = page.next;
-        }
-    }
-    Ok(())
-}
-
-fn listed(node: NodeId, entry: Entry) -> DeferredWrite {
-    let user = entry.requester().user().map(ToOwned::to_owned);
-    DeferredWrite::new(Ticket { node, number: entry.number }, user, entry.deferred_ms, entry.intent, entry.refusal)
-}
-
-async fn dismiss(cluster: &Cluster, outbox: &Outbox, number: u64) -> Result<(), Error> {
-    let me = cluster.config.me;
-    let _turn = outbox.turn.lock().await;
-    let Some(entry) = outbox.rows.entry(&**cluster.strong.store(), number).map_err(|error| error.at(me))? else {
-        return Ok(());
+/// Returns the replays that make no progress although the node has a link.
+pub(crate) fn problems(serving: &Serving) -> Vec<Problem> {
+    let problem = |outbox: &Arc<Outbox>| {
+        let (since, why) = outbox.stall.lock().clone().filter(|(since, _)| since.elapsed() >= STALLED)?;
+        let message = format!(
+            "the replay of {} to {} has made no progress for {}: {why}",
+            counted(outbox.totals().waiting, "deferred write"),
+            outbox.rows.name,
+            span(since.elapsed().as_millis() as u64)
+        );
+        Some(Problem { stops_writes: false, unready: false, ..Problem::new(ProblemKind::Other, message) })
     };
-    if entry.refusal.is_none() {
-        let why = format!("the write {} still waits, and may have run", Ticket { node: me, number });
-        return Err(Error::InvalidRequest { why });
-    }
+    serving.outboxes.all.lock().values().filter_map(problem).collect()
+}
 
-    let mut batch = Batch::new();
-    let mut totals = outbox.totals();
-    outbox.rows.delete(&mut batch, &entry, &mut totals);
-    outbox.write(cluster, batch, totals).map_err(|error| error.at(me))
+/// Returns whether all nodes can apply the replays of feature level 6.
+fn knows_terms(cluster: &Cluster) -> bool {
+    cluster.view().cluster_level().level > Level::OLDEST_SERVED
+}
+
+fn mark_id(cluster: &Cluster, namespace: NamespaceId, has_terms: bool) -> MarkId {
+    let is_own = has_terms && !cluster.has_planted(Planted::MarksOfAnyDisk);
+    MarkId::of(namespace, is_own.then_some(cluster.config.start.disk))
+}
+
+/// Returns whether the node knows that it reaches no other member of a namespace, and needs one.
+fn is_cut_off(cluster: &Cluster, record: &NamespaceRecord) -> bool {
+    let away = monitor::away(cluster, &cluster.view());
+    let is_reached = |member| member != cluster.config.me && !away.contains(&member);
+    2 * record.members.iter().filter(|member| away.contains(member)).count() > record.members.len()
+        && !record.members.iter().copied().any(is_reached)
 }
 
 /// Refuses a switch to eventual while deferred writes may wait. They need their conditions, which eventual mode cannot check.

@@ -8,19 +8,29 @@
 //!   sum        0 → 2    2 → 3    3 → 0    0 → −2      10 + (−2 − 3) = 5
 //! ```
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Answer, Condition, Consistency, DataRequest, Element, Entry, EpochId, Error, KeyRange,
-    Meta, Mode, NamespaceId, Op, Outcome, Stamp, Test, TypedAction,
+    Action, ActionResult, Answer, Attributes, Condition, Consistency, DataRequest, Element, Entry, Epoch, EpochId,
+    Error, Expiry, Hlc, KeyRange, Meta, Mode, NamespaceId, NodeId, Op, Outcome, Stamp, Test, TypedAction,
     deferred::Mark,
     number, receipt,
     row::{self, Writer},
 };
+use duet_store::StoreError;
+use duet_typed::Fault;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::Outbox;
-use crate::serve::{Serving, dispatch};
+use super::{Outbox, lists, mark_id, watches};
+use crate::{
+    cluster::Cluster,
+    serve::{Serving, dispatch},
+};
+
+/// The version of a value that a waiting write has changed, as long as it is a row. It is later than the end of each TTL.
+pub(super) const WAITING: Stamp = Stamp { epoch: Epoch(u32::MAX), hlc: Hlc::MAX, node: NodeId(0) };
 
 /// The subject of a condition or a change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,6 +39,8 @@ pub(super) enum Target {
     Element(Element),
     /// The id of an addition.
     Receipt(Element, Bytes),
+    /// The TTL of the typed value with this key.
+    Life(Bytes),
 }
 
 impl Target {
@@ -37,11 +49,13 @@ impl Target {
         match change {
             Action::Put { key, .. } => vec![Target::Key(key.clone())],
             Action::Delete { range, .. } => vec![Target::Key(range.start.clone())],
-            Action::Typed(
-                TypedAction::Add(element, _) | TypedAction::Put(element, _) | TypedAction::Remove(element),
-            ) => {
+            Action::Typed(TypedAction::Add(element, _) | TypedAction::Put(element, _)) => {
                 vec![Target::Element(element.clone())]
             }
+            Action::Typed(TypedAction::Remove(element)) => {
+                vec![Target::Element(element.clone()), Target::Life(element.key.clone())]
+            }
+            Action::Typed(TypedAction::Expire { key, .. }) => vec![Target::Life(key.clone())],
             Action::Typed(TypedAction::AddOnce { element, id, .. }) => {
                 vec![Target::Element(element.clone()), Target::Receipt(element.clone(), id.clone())]
             }
@@ -71,6 +85,7 @@ impl Target {
             Target::Key(key) => Action::Read { range: KeyRange::key(key), limit: 1, keys_only },
             Target::Element(element) => Action::Typed(TypedAction::Get(element)),
             Target::Receipt(element, id) => Action::Typed(TypedAction::Receipt(element, id)),
+            Target::Life(key) => Action::get(row::life_key(&key)),
         }
     }
 
@@ -80,6 +95,7 @@ impl Target {
             Target::Key(key) => key.clone(),
             Target::Element(element) => row::element_prefix(element),
             Target::Receipt(element, id) => receipt::key(element, id, Writer::default()),
+            Target::Life(key) => row::life_key(key),
         }
     }
 }
@@ -118,6 +134,31 @@ impl Effect {
     }
 }
 
+/// Returns the value of a target after the first and the last effect above a mark. `replica` returns the value below them.
+pub(super) fn value_after<E>(
+    [first, last]: &[Effect; 2],
+    mark: u64,
+    now_ms: Option<u64>,
+    replica: impl FnOnce() -> Result<Option<Bytes>, E>,
+) -> Result<Option<Bytes>, E> {
+    Ok(match last.replaced_by > mark {
+        true => last.value.clone().filter(|_| !has_ended(last.ends_ms, now_ms)),
+        false => plus(replica()?, last.after.wrapping_sub(first.before)),
+    })
+}
+
+/// Returns whether a TTL is over. Only the log ends values, so the replica of a node that is cut off still has them.
+pub(super) fn has_ended(deadline_ms: Option<u64>, now_ms: Option<u64>) -> bool {
+    deadline_ms.zip(now_ms).is_some_and(|(end, now)| end <= now)
+}
+
+pub(super) fn error_of(cluster: &Cluster, fault: Fault) -> Error {
+    match fault {
+        Fault::Refused(error) => error,
+        fault => StoreError::from(fault).at(cluster.config.me),
+    }
+}
+
 /// Adds to a number. Another value stays, because the addition will be refused.
 fn plus(value: Option<Bytes>, amount: i128) -> Option<Bytes> {
     match value.as_ref().map_or(Some(0), |value| number(value)) {
@@ -134,8 +175,10 @@ pub(super) struct Shown {
     pub(super) stamp: Option<Stamp>,
     /// The last effect, if waiting entries change the target.
     pub(super) effect: Option<Effect>,
-    /// Whether the value has a TTL, or has ended by one that a waiting entry has given it.
-    pub(super) has_ttl: bool,
+    /// Whether a waiting entry has replaced the value of the replica.
+    pub(super) is_replaced: bool,
+    /// The end of the value, also if it has passed. It is the greatest time if it is not known.
+    pub(super) deadline_ms: Option<u64>,
 }
 
 /// The answer of the replica to some reads, and their targets with the waiting writes.
@@ -156,9 +199,10 @@ pub(super) async fn show(
     let cluster = &*serving.cluster;
     let me = cluster.config.me;
     // An entry is deleted only after the replica has it, so the outbox is read first.
+    let mark = mark_id(cluster, namespace, outbox.has_terms(cluster));
     let store = cluster.strong.store().snapshot();
     let (targets, mut actions): (Vec<_>, Vec<_>) = reads.into_iter().unzip();
-    actions.push(Action::get(Mark::key(namespace, me)));
+    actions.push(Action::get(Mark::key(mark, me)));
     let mut local = local_read(request, Op::Batch { actions });
     local.options.namespace_id.get_or_insert(namespace);
 
@@ -169,27 +213,33 @@ pub(super) async fn show(
     let mark = Mark::of(batch.results.pop().as_ref().and_then(first).map(|entry| &entry.value))?.number;
     let id = EpochId { namespace, epoch: answer.meta.epoch };
 
+    let now_ms = cluster.clock.passed_ms();
     let mut shown = Vec::with_capacity(targets.len());
     for (target, result) in targets.iter().zip(&batch.results) {
         let stamp = first(result).map(|entry| entry.stamp);
-        let value = first(result).map(|entry| entry.value.clone());
-        shown.push(match outbox.rows.effects(&*store, id, target, mark).map_err(|error| error.at(me))? {
-            None => Shown { value, stamp, effect: None, has_ttl: has_ttl(result) },
-            Some([_, last]) if last.replaced_by > mark => {
-                let has_ended = last.ends_ms.zip(cluster.clock.passed_ms()).is_some_and(|(end, now)| end <= now);
-                let value = last.value.clone().filter(|_| !has_ended);
-                Shown { value, stamp, has_ttl: last.ends_ms.is_some(), effect: Some(last) }
-            }
-            Some([first, last]) => {
-                let value = plus(value, last.after.wrapping_sub(first.before));
-                Shown { value, stamp, effect: Some(last), has_ttl: false }
-            }
-        });
+        let deadline_ms = deadline_of(result);
+        let value = first(result).map(|entry| entry.value.clone()).filter(|_| !has_ended(deadline_ms, now_ms));
+        let Some(effects) = outbox.rows.effects(&*store, id, &target.bytes(), mark).map_err(|error| error.at(me))?
+        else {
+            shown.push(Shown { value, stamp, effect: None, is_replaced: false, deadline_ms });
+            continue;
+        };
+
+        let Ok(value) = value_after(&effects, mark, now_ms, || Ok::<_, Infallible>(value));
+        let [_, last] = effects;
+        let is_replaced = last.replaced_by > mark;
+        let deadline_ms = match target {
+            // If the write that gives a value its first TTL is refused, its successor may give that TTL.
+            Target::Life(_) => deadline_ms.and(last.ends_ms),
+            _ if is_replaced => last.ends_ms,
+            _ => deadline_ms,
+        };
+        shown.push(Shown { value, stamp, effect: Some(last), is_replaced, deadline_ms });
     }
     Ok(Reading { answer, shown })
 }
 
-fn local_read(request: &DataRequest, op: Op) -> DataRequest {
+pub(super) fn local_read(request: &DataRequest, op: Op) -> DataRequest {
     DataRequest {
         namespace: request.namespace.clone(),
         op,
@@ -205,16 +255,13 @@ fn first(result: &ActionResult) -> Option<&Entry> {
     if let ActionResult::Read { entries, .. } = result { entries.first() } else { None }
 }
 
-fn has_ttl(result: &ActionResult) -> bool {
-    matches!(result, ActionResult::Read { attributes, .. } if attributes.iter().any(|(_, known)| known.expiry.is_some()))
+fn deadline_of(result: &ActionResult) -> Option<u64> {
+    let ActionResult::Read { attributes, .. } = result else { return None };
+    attributes.first()?.1.expiry.map(|expiry| expiry.deadline().unwrap_or(u64::MAX))
 }
 
 /// Answers a read that asks for the waiting writes.
 pub(crate) async fn read(serving: &Serving, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
-    let reads = reads_of(&request.op).ok_or_else(|| Error::Unsupported {
-        mode: Mode::Strong,
-        why: "only single keys and elements can be read with the deferred writes".into(),
-    })?;
     let name = &request.namespace;
     let strong = serving
         .cluster
@@ -222,8 +269,15 @@ pub(crate) async fn read(serving: &Serving, request: &DataRequest, deadline: Ins
         .namespace(name)
         .filter(|entry| entry.record.mode == Mode::Strong)
         .map(|entry| entry.record.id);
-    let Some((outbox, id)) = serving.outboxes.get(name).zip(strong) else {
+    if let Some(watch) = request.op.watch() {
+        return Box::pin(watches::answer(serving, strong, request, watch, deadline)).await;
+    }
+    let Some(id) = strong else {
         return dispatch::run(serving, &local_read(request, request.op.clone()), deadline).await;
+    };
+    let outbox = serving.outboxes.open(name);
+    let Some(reads) = reads_of(&request.op) else {
+        return Box::pin(lists::answer(serving, &outbox, id, request, deadline)).await;
     };
 
     let Reading { answer: Answer { outcome, meta }, shown } =
@@ -248,14 +302,22 @@ fn answer_with(
 ) -> Answer {
     match (op, &mut outcome) {
         (Op::Batch { .. }, Outcome::Batch(batch)) => {
-            let changed = batch.results.iter_mut().zip(shown).filter(|(_, (_, shown))| shown.effect.is_some());
+            let changed = batch
+                .results
+                .iter_mut()
+                .zip(shown)
+                .filter(|(_, (_, shown))| shown.effect.is_some() || shown.value.is_none());
             for (result, (target, shown)) in changed {
                 let key = match target {
-                    Target::Key(key) => key,
+                    Target::Key(key) | Target::Life(key) => key,
                     Target::Element(element) | Target::Receipt(element, _) => element.name,
                 };
                 let entries = Vec::from_iter(shown.value.map(|value| Entry { key, stamp: Stamp::default(), value }));
-                *result = ActionResult::Read { entries, attributes: Vec::new(), more: false, total: None };
+                let expiry =
+                    shown.deadline_ms.filter(|at_ms| *at_ms < u64::MAX && !entries.is_empty()).map(Expiry::At);
+                let attributes =
+                    Vec::from_iter(expiry.map(|expiry| (0, Attributes { expiry: Some(expiry), revisions: None })));
+                *result = ActionResult::Read { entries, attributes, more: false, total: None };
             }
         }
         _ => {

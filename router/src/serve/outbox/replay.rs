@@ -7,35 +7,42 @@
 //!
 //! A replay runs only if the mark is still the one that it names, so it can be repeated after any failure.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use duet_proto::{
     Action, DataRequest, EpochId, Error, KeyRange, Lifetime, Mode, NamespaceId, Op, Outcome, Recorded, TypedAction,
-    deferred::{Era, Mark, Refusal, Replay, ReplayedWrite},
+    Who,
+    deferred::{Era, Handling, Mark, MarkId, Refusal, Replay, ReplayedWrite},
+    enrolment::{EnrolledKey, KeyOwner, server_of_admin},
     planted_bug,
     portion::Portion,
+    row,
 };
 use duet_store::{Batch, ReadError, StoreError, read_record};
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{StreamExt, future::join, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
-    Outbox,
+    Outbox, intake, is_cut_off, mark_id,
     rows::{self, Entry},
+    tickets,
 };
 use crate::{
-    catalog::{NamespaceRecord, NamespaceState},
+    catalog::{NamespaceRecord, NamespaceState, View},
     cluster::{
         Cluster,
         engines::{self, has_current_replica},
-        monitor,
     },
     serve::Serving,
 };
 
 /// The entries in one replay, and their size. Other writes of the namespace wait while it is applied.
 pub(super) const REPLAYED: Portion = Portion::new("deferred writes", 1024, 2);
-const REPLAYED_BYTES: u64 = 1 << 20;
+pub(super) const REPLAYED_BYTES: u64 = 1 << 20;
 /// The time for a replay among nodes nearby, and the addition for each byte.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(10);
@@ -52,11 +59,9 @@ pub(crate) async fn run(serving: &Serving) -> Error {
     let mut draining = FuturesUnordered::new();
     let mut next_clean_up = Instant::now();
     loop {
-        draining.extend(
-            std::mem::take(&mut *serving.outboxes.new.lock())
-                .into_iter()
-                .map(|outbox| drain(&serving.cluster, outbox)),
-        );
+        draining.extend(std::mem::take(&mut *serving.outboxes.new.lock()).into_iter().map(|outbox| async move {
+            join(drain(&serving.cluster, &outbox), intake::serve(serving, &outbox)).await;
+        }));
         tokio::select! {
             biased;
             () = serving.outboxes.wake.notified() => {}
@@ -81,13 +86,16 @@ fn forget_proposals(cluster: &Cluster) -> Result<(), StoreError> {
     Ok(())
 }
 
-async fn drain(cluster: &Cluster, outbox: Arc<Outbox>) {
+async fn drain(cluster: &Cluster, outbox: &Outbox) {
     let mut progress = outbox.progress.subscribe();
     while progress.wait_for(|progress| progress.totals.waiting > 0).await.is_ok() {
-        let mut drain =
-            Drain { cluster, outbox: &outbox, known: None, knows_rules: false, most: REPLAYED.get(), unfit: None };
+        let mut drain = Drain { cluster, outbox, known: None, knows_rules: false, most: REPLAYED.get(), unfit: None };
         while outbox.totals().waiting > 0 {
+            let first = outbox.totals().first;
+            let is_linked = drain.record().is_none_or(|record| !is_cut_off(cluster, &record));
+            outbox.stall.lock().get_or_insert_with(|| (Instant::now(), "the log does not answer".into()));
             let stepped = Box::pin(drain.step()).await;
+            drain.note_progress(!is_linked || outbox.totals().first > first, &stepped);
             outbox
                 .progress
                 .send_modify(|progress| progress.is_draining = stepped.is_ok() && progress.totals.waiting > 0);
@@ -106,6 +114,7 @@ async fn drain(cluster: &Cluster, outbox: Arc<Outbox>) {
                 }
             }
         }
+        *outbox.stall.lock() = None;
         let refused = outbox.totals().refused;
         tracing::info!(namespace = %outbox.rows.name, refused, "no deferred write waits any more");
     }
@@ -138,9 +147,28 @@ struct Place {
     origin: NamespaceId,
     present: NamespaceId,
     era: Era,
+    mark: MarkId,
+}
+
+/// Sends a replay of some size to a member.
+pub(super) async fn forward(cluster: &Cluster, request: DataRequest, bytes: u64) -> Result<Outcome, Error> {
+    let starting = || Error::Unavailable { node: cluster.config.me, why: "it is starting".into() };
+    let sensors = cluster.monitor.sensors.get().ok_or_else(starting)?;
+    let timeout =
+        TIMEOUT + 2 * cluster.catalog.margin() + TIMEOUT_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
+    Ok(sensors.forward(request, timeout).await?.outcome)
 }
 
 impl Drain<'_> {
+    /// Notes the obstacle of a step for the status. A node that is cut off has a problem of its own.
+    fn note_progress(&self, is_well: bool, stepped: &Result<(), Error>) {
+        match (&mut *self.outbox.stall.lock(), stepped) {
+            (stall, _) if is_well => *stall = None,
+            (Some((_, why)), Err(error)) => *why = error.to_string(),
+            _ => {}
+        }
+    }
+
     async fn step(&mut self) -> Result<(), Error> {
         let cluster = self.cluster;
         let Some(first) = self.waiting(0, 1, |_| true)?.pop() else {
@@ -152,13 +180,14 @@ impl Drain<'_> {
             return Err(engines::changing(&self.outbox.rows.name, "this node is reading the catalog"));
         }
 
-        let place = Place { origin: id.namespace, present: record.id, era: record.era() };
+        let mark = mark_id(cluster, id.namespace, first.terms.is_some());
+        let place = Place { origin: id.namespace, present: record.id, era: record.era(), mark };
         let Some(KnownMark { number: mark, .. }) = self.known.filter(|known| known.place == place) else {
             self.check_links(&record)?;
             return self.send(place, 0, Vec::new(), 0).await;
         };
         let is_open = record.id == id.namespace && record.epoch == id.epoch && record.mode == Mode::Strong;
-        let deletable = if is_open { mark.min(self.mark_of_replica(&record)?) } else { mark };
+        let deletable = if is_open { mark.min(self.mark_of_replica(&record, place.mark)?) } else { mark };
         if first.number <= deletable {
             let ran = self.waiting(0, REPLAYED.get(), |entry| entry.id() == id && entry.number <= deletable)?;
             return self.settle(ran.into_iter().map(|entry| (entry, None)).collect()).await;
@@ -201,24 +230,21 @@ impl Drain<'_> {
 
     /// Spares a node that is cut off the attempts to connect.
     fn check_links(&self, record: &NamespaceRecord) -> Result<(), Error> {
-        let away = monitor::away(self.cluster, &self.cluster.view());
-        if 2 * record.members.iter().filter(|member| away.contains(member)).count() > record.members.len() {
-            let me = self.cluster.config.me;
-            let reaches_other = record.members.iter().any(|member| *member != me && !away.contains(member));
-            if !reaches_other {
-                return Err(Error::Unavailable { node: me, why: "it reaches no other member".into() });
+        match is_cut_off(self.cluster, record) {
+            true => {
+                Err(Error::Unavailable { node: self.cluster.config.me, why: "it reaches no other member".into() })
             }
+            false => Ok(()),
         }
-        Ok(())
     }
 
     /// Returns the mark of this node's replica. Until it covers an entry, local readers need that entry.
-    fn mark_of_replica(&self, record: &NamespaceRecord) -> Result<u64, Error> {
+    fn mark_of_replica(&self, record: &NamespaceRecord, mark: MarkId) -> Result<u64, Error> {
         let cluster = self.cluster;
         if !engines::serves(cluster, record) || !has_current_replica(cluster, record) {
             return Ok(u64::MAX);
         }
-        match read_record(&**cluster.strong.store(), record.id, &Mark::key(record.id, cluster.config.me)) {
+        match read_record(&**cluster.strong.store(), record.id, &Mark::key(mark, cluster.config.me)) {
             Ok(found) => Ok(Mark::of(found.as_ref().and_then(|record| record.live()))?.number),
             Err(ReadError::Store(error)) => Err(error.at(cluster.config.me)),
             Err(ReadError::Record(_)) => Ok(u64::MAX),
@@ -275,34 +301,63 @@ impl Drain<'_> {
         let mut client = None;
         let mut writes = Vec::with_capacity(entries.len());
         for mut entry in entries {
-            client.take_if(|client: &mut Arc<duet_gate::ClientContext>| client.requester().who != entry.user);
-            let client = client.get_or_insert_with(|| cluster.gate().context(entry.requester()));
+            client.take_if(|(client, _): &mut (Arc<duet_gate::ClientContext>, bool)| {
+                client.requester().who != entry.user
+            });
+            let (client, is_withdrawn) = client.get_or_insert_with(|| {
+                (cluster.gate().context(entry.requester()), is_withdrawn(&cluster.view(), &entry.user))
+            });
             let refusal = match client.check(&self.outbox.rows.name, &entry.intent.to_op()) {
+                Ok(()) if *is_withdrawn => Some(Refusal::Denied),
                 Ok(()) => (self.unfit == Some(entry.number)).then_some(Refusal::Quota),
                 Err(Error::Denied(_) | Error::Unauthorized { .. }) => Some(Refusal::Denied),
                 Err(error) => return Err(error),
             };
-            let mut write = ReplayedWrite {
+            let write = ReplayedWrite {
                 number: entry.number,
                 attempt: entry.attempt,
                 owner: entry.owner,
-                refusal,
                 ..ReplayedWrite::default()
             };
-            if refusal.is_none() {
-                // An unconfirmed time must not end a value early.
-                if let Some(now_ms) = cluster.clock.passed_ms().filter(|_| entry.is_time_confirmed) {
-                    let waited_ms = now_ms.saturating_sub(entry.deferred_ms);
-                    entry.intent.changes.iter_mut().for_each(|change| shorten(change, waited_ms));
-                }
-                planted_bug!(cluster, ReplaysWithoutConditions, entry.unchanged.clear());
-                write.unchanged = entry.unchanged;
-                write.unchanged_or_ended = entry.unchanged_or_ended;
-                write.intent = entry.intent;
+            if let Some(refusal) = refusal {
+                writes.push(ReplayedWrite { handling: Handling::Refused(refusal), ..write });
+                continue;
             }
-            writes.push(write);
+
+            self.shorten_ttls(&mut entry).map_err(|error| error.at(cluster.config.me))?;
+            planted_bug!(cluster, ReplaysWithoutConditions, entry.terms = None);
+            let otherwise = std::mem::take(&mut entry.intent.otherwise);
+            writes.push(ReplayedWrite {
+                unchanged: entry.unchanged,
+                unchanged_or_ended: entry.unchanged_or_ended,
+                intent: entry.intent,
+                handling: entry.terms.map_or(Handling::Plain, |terms| Handling::Checked { terms, otherwise }),
+                ..write
+            });
         }
         Ok(writes)
+    }
+
+    /// Takes the time that an entry has waited off its TTLs. A put whose time is over only deletes the value that it has replaced.
+    fn shorten_ttls(&self, entry: &mut Entry) -> Result<(), StoreError> {
+        // An unconfirmed time must not end a value early.
+        let Some(now_ms) = self.cluster.clock.passed_ms().filter(|_| entry.is_time_confirmed) else { return Ok(()) };
+        let waited_ms = now_ms.saturating_sub(entry.deferred_ms);
+        let (id, number) = (entry.id(), entry.number);
+        for change in entry.intent.changes.iter_mut().chain(&mut entry.intent.otherwise) {
+            let later_ttl =
+                |key| self.outbox.rows.effects(&**self.cluster.strong.store(), id, &row::life_key(key), number);
+            match change {
+                Action::Put { key, lifetime: Lifetime::Millis(ms), .. } if *ms <= waited_ms => {
+                    *change = Action::Delete { range: KeyRange::key(key.clone()), limit: 0 };
+                }
+                // A cart that was renewed all through the outage must not end between two replays.
+                Action::Typed(TypedAction::Expire { key, renew: true, .. })
+                    if later_ttl(key)?.is_some_and(|[_, last]| last.ends_ms.is_some()) => {}
+                _ => change.ttl_ms_mut().into_iter().for_each(|ms| *ms = ms.saturating_sub(waited_ms).max(1)),
+            }
+        }
+        Ok(())
     }
 
     /// Sends a replay, and stores the refusals in the mark of its answer.
@@ -310,30 +365,37 @@ impl Drain<'_> {
         let cluster = self.cluster;
         let me = cluster.config.me;
         let name = &self.outbox.rows.name;
-        let replay = Replay { node: me, origin: place.origin, era: place.era, after, writes };
+        let replay = Replay { node: me, mark: place.mark, era: place.era, after, writes };
         let mut request = DataRequest::new(name.clone(), Op::Replay(Box::new(replay)));
         request.options.namespace_id = Some(place.present);
 
-        let sensors =
-            cluster.monitor.sensors.get().ok_or(Error::Unavailable { node: me, why: "it is starting".into() })?;
-        let timeout =
-            TIMEOUT + 2 * cluster.catalog.margin() + TIMEOUT_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
-        let Outcome::Value(found) = sensors.forward(request, timeout).await?.outcome else {
+        let Outcome::Value(found) = forward(cluster, request, bytes).await? else {
             return Err(Error::Internal { node: me, why: "a replay has another answer".into() });
         };
         // A recovery may have undone the replay since.
-        if self.record().is_none_or(|record| (record.id, record.era()) != (place.present, place.era)) {
+        let Some(record) = self.record().filter(|record| (record.id, record.era()) == (place.present, place.era))
+        else {
             return Err(engines::changing(name, "its history has just changed"));
-        }
+        };
 
         let mark = Mark::of(found.as_ref().map(|(_, value)| value))?;
+        let causes = BTreeMap::from_iter(mark.causes);
         let mut refused = Vec::new();
         for (number, refusal) in mark.refused {
             let entry = self.outbox.rows.entry(&**cluster.strong.store(), number).map_err(|error| error.at(me))?;
-            refused.extend(entry.filter(|entry| entry.refusal.is_none()).map(|entry| (entry, Some(refusal))));
+            let cause = causes.get(&number).copied().unwrap_or_default();
+            refused.extend(
+                entry.filter(|entry| entry.refusal.is_none()).map(|entry| (Entry { cause, ..entry }, Some(refusal))),
+            );
         }
         planted_bug!(cluster, RefusalsForgotten, refused.clear());
         if !refused.is_empty() {
+            // After a crash, the mark still has these refusals, so their copies are sent again.
+            let copied = refused.iter().filter(|(entry, _)| entry.terms.is_some() && place.origin == place.present);
+            let copy = |(entry, refusal): &(Entry, _)| {
+                (entry.number, Some(Entry { refusal: *refusal, ..entry.clone() }.listed(me)))
+            };
+            tickets::send_copies(cluster, name, &record, me, copied.map(copy).collect()).await?;
             self.settle(refused).await?;
             self.outbox.sync(cluster).await.map_err(|error| error.at(me))?;
         }
@@ -380,14 +442,12 @@ impl Drain<'_> {
     }
 }
 
-/// Shortens the TTL of a change. A put whose time is over only deletes the value that it has replaced.
-fn shorten(change: &mut Action, waited_ms: u64) {
-    match change {
-        Action::Put { key, lifetime: Lifetime::Millis(ms), .. } if *ms <= waited_ms => {
-            *change = Action::Delete { range: KeyRange::key(key.clone()), limit: 0 };
-        }
-        Action::Put { lifetime: Lifetime::Millis(ms), .. }
-        | Action::Typed(TypedAction::Expire { after_ms: Some(ms), .. }) => *ms = ms.saturating_sub(waited_ms).max(1),
-        _ => {}
-    }
+/// Returns whether a client can no longer connect: all its keys are revoked, or it was the administrator of a node that has left.
+fn is_withdrawn(view: &View, user: &Who) -> bool {
+    let Who::Client { name, .. } = user else { return false };
+    let is_own =
+        |key: &&Arc<EnrolledKey>| matches!(&key.owner, KeyOwner::Client { name: owner, .. } if owner == name);
+    let mut keys = view.enrolled.values().map(|entry| &entry.record).filter(is_own).peekable();
+    server_of_admin(name).is_some_and(|node| view.has_left(node))
+        || keys.peek().is_some() && keys.all(|key| key.revoked)
 }

@@ -6,12 +6,19 @@
 //!   outbox/ a · name · session · sequence                   the number of the entry with this attempt
 //!   outbox/ p · name · session · sequence                   a note: this attempt may be in the log
 //!   outbox/ k · name · id · epoch · target · number         the effect of the waiting entries on a key or an element
+//!   outbox/ r · name                                        the last number that a fresh write may have
+//!   outbox/ i · name · number                               the last ticket of the series that begins with this one
+//!   outbox/ d · name · number                               this refused write has left the list: whether it was run again
+//!   outbox/ x · name · time · number                        a note: a plain value of this waiting entry ends at this time
 //! ```
+
+use std::ops::RangeInclusive;
 
 use bytes::{BufMut, Bytes};
 use duet_proto::{
-    Condition, Epoch, EpochId, NamespaceId, NamespaceName, Requester, SessionId, Who, WriteId,
-    deferred::{Intent, Refusal},
+    Action, Condition, Epoch, EpochId, KeyRange, Lifetime, NamespaceId, NamespaceName, NodeId, Requester, SessionId,
+    Who, WriteId,
+    deferred::{Cause, DeferredWrite, Intent, Refusal, Terms, Ticket},
     escape, frame, unescape,
 };
 use duet_store::{Batch, Family, StoreError, View, layout};
@@ -24,6 +31,10 @@ const ENTRY: u8 = b'e';
 const ATTEMPT: u8 = b'a';
 const PROPOSED: u8 = b'p';
 const EFFECT: u8 = b'k';
+const RESERVED: u8 = b'r';
+const ISSUED: u8 = b'i';
+const DISMISSED: u8 = b'd';
+const ENDING: u8 = b'x';
 
 /// A deferred write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +52,12 @@ pub(super) struct Entry {
     pub(super) unchanged_or_ended: Vec<Condition>,
     pub(super) intent: Intent,
     pub(super) refusal: Option<Refusal>,
+    /// What the node has seen. From feature level 6 on, this takes the place of the two lists of conditions. In the row, it follows
+    /// the other fields, together with the second part of the intent and the cause.
+    #[serde(skip)]
+    pub(super) terms: Option<Terms>,
+    #[serde(skip)]
+    pub(super) cause: Cause,
 }
 
 impl Entry {
@@ -54,8 +71,46 @@ impl Entry {
 
     /// Returns the size in bytes. A refusal does not change it.
     pub(super) fn size(&self) -> u64 {
-        let parts = (&self.user, &self.attempt, &self.unchanged, &self.unchanged_or_ended, &self.intent);
-        postcard::experimental::serialized_size(&parts).unwrap_or_default() as u64
+        fn size(part: &impl Serialize) -> u64 {
+            postcard::experimental::serialized_size(part).unwrap_or_default() as u64
+        }
+        size(&(&self.user, &self.attempt, &self.unchanged, &self.unchanged_or_ended, &self.intent))
+            + self.terms.as_ref().map_or(0, |terms| size(&(terms, &self.intent.otherwise)))
+    }
+
+    /// Returns the write as clients see it.
+    pub(super) fn listed(self, node: NodeId) -> DeferredWrite {
+        let user = self.requester().user().map(ToOwned::to_owned);
+        let ticket = Ticket { node, number: self.number };
+        let mut write = DeferredWrite::new(ticket, user, self.deferred_ms, self.intent, self.refusal);
+        write.cause = self.cause;
+        write
+    }
+
+    /// Returns all targets on which it may have an effect.
+    pub(super) fn targets(&self) -> impl Iterator<Item = Target> {
+        self.intent.all_changes().flat_map(Target::of_change)
+    }
+
+    /// Returns the times at which its plain values end, as far as the node shows that.
+    fn ends_ms(&self) -> impl Iterator<Item = u64> {
+        self.intent.all_changes().filter_map(|change| match change {
+            Action::Put { lifetime: Lifetime::Millis(ms), .. } if self.is_time_confirmed && self.terms.is_some() => {
+                Some(self.deferred_ms.saturating_add(*ms))
+            }
+            _ => None,
+        })
+    }
+
+    fn decode(key: &[u8], value: &Bytes) -> Result<Entry, StoreError> {
+        let (mut entry, tail): (Entry, Option<(Terms, Vec<Action>, Cause)>) =
+            frame::decode_with_tail(&layout::unguard(key, value)?).map_err(unreadable)?;
+        if let Some((terms, otherwise, cause)) = tail {
+            entry.terms = Some(terms);
+            entry.intent.otherwise = otherwise;
+            entry.cause = cause;
+        }
+        Ok(entry)
     }
 }
 
@@ -116,7 +171,16 @@ impl Rows {
     // Entries.
 
     pub(super) fn entry(&self, store: &dyn View, number: u64) -> Result<Option<Entry>, StoreError> {
-        get(store, &self.entry_key(number))
+        let key = self.entry_key(number);
+        store.get(Family::Node, &key)?.map(|value| Entry::decode(&key, &value)).transpose()
+    }
+
+    fn put_entry(&self, batch: &mut Batch, entry: &Entry) {
+        let key = self.entry_key(entry.number);
+        match &entry.terms {
+            Some(terms) => put(batch, key, &(entry, terms, &entry.intent.otherwise, entry.cause)),
+            None => put(batch, key, entry),
+        }
     }
 
     /// Returns the entries from a number on.
@@ -127,7 +191,7 @@ impl Rows {
     ) -> Result<impl Iterator<Item = Result<Entry, StoreError>> + use<'a>, StoreError> {
         let rows =
             store.scan(Family::Node, &self.entry_key(from), Some(&layout::after_prefix(&self.prefix(ENTRY))))?;
-        Ok(rows.map(|row| row.and_then(|(key, value)| decode(&key, &value))))
+        Ok(rows.map(|row| row.and_then(|(key, value)| Entry::decode(&key, &value))))
     }
 
     /// Returns the entries that wait, from a number on.
@@ -141,14 +205,15 @@ impl Rows {
 
     /// Adds an entry that waits.
     pub(super) fn add(&self, batch: &mut Batch, entry: &Entry, effects: &[(Target, Effect)], totals: &mut Totals) {
-        put(batch, self.entry_key(entry.number), entry);
+        self.put_entry(batch, entry);
         if let Some(attempt) = &entry.attempt {
             put(batch, self.attempt_key(ATTEMPT, attempt), &entry.number);
         }
         for (target, effect) in effects {
-            put(batch, self.effect_key(entry.id(), target, entry.number), effect);
+            put(batch, self.effect_key(entry.id(), &target.bytes(), entry.number), effect);
         }
-        totals.last = entry.number;
+        entry.ends_ms().for_each(|end_ms| put(batch, self.ending_key(end_ms, entry.number), &(end_ms, entry.number)));
+        totals.last = totals.last.max(entry.number);
         totals.waiting += 1;
         totals.bytes += entry.size();
         totals.oldest_ms.get_or_insert(entry.deferred_ms);
@@ -160,7 +225,7 @@ impl Rows {
         totals.waiting = totals.waiting.saturating_sub(1);
         totals.refused += 1;
         totals.last_refused = totals.last_refused.max(entry.number);
-        put(batch, self.entry_key(entry.number), &Entry { refusal: Some(refusal), ..entry });
+        self.put_entry(batch, &Entry { refusal: Some(refusal), ..entry });
     }
 
     /// Deletes an entry that has run, or a refused one.
@@ -175,6 +240,43 @@ impl Rows {
         let count = if entry.refusal.is_none() { &mut totals.waiting } else { &mut totals.refused };
         *count = count.saturating_sub(1);
         totals.bytes = totals.bytes.saturating_sub(entry.size());
+    }
+
+    // Numbers.
+
+    /// Returns the last number that fresh writes may have used. They leave no other row.
+    pub(super) fn reserved(&self, store: &dyn View) -> Result<u64, StoreError> {
+        Ok(get(store, &self.prefix(RESERVED))?.unwrap_or(0))
+    }
+
+    pub(super) fn reserve(&self, batch: &mut Batch, last: u64) {
+        put(batch, self.prefix(RESERVED).into(), &last);
+    }
+
+    /// Notes that all numbers of a series are tickets. Numbers between the series belong to fresh writes, or to none.
+    pub(super) fn note_issued(&self, batch: &mut Batch, series: &RangeInclusive<u64>) {
+        put(batch, self.numbered_key(ISSUED, *series.start()), series.end());
+    }
+
+    pub(super) fn was_issued(&self, store: &dyn View, number: u64) -> Result<bool, StoreError> {
+        let to = layout::after_prefix(&self.numbered_key(ISSUED, number));
+        let series = store.scan_reverse(Family::Node, &self.prefix(ISSUED), Some(&to))?.next().transpose()?;
+        series.map_or(Ok(false), |(key, last)| Ok(number <= decode(&key, &last)?))
+    }
+
+    pub(super) fn note_dismissed(&self, batch: &mut Batch, number: u64, was_run_again: bool) {
+        put(batch, self.numbered_key(DISMISSED, number), &was_run_again);
+    }
+
+    /// Returns whether a write has left the list without having run.
+    pub(super) fn was_dropped(&self, store: &dyn View, number: u64) -> Result<bool, StoreError> {
+        Ok(get(store, &self.numbered_key(DISMISSED, number))? == Some(false))
+    }
+
+    pub(super) fn has_dismissed(&self, store: &dyn View, numbers: RangeInclusive<u64>) -> Result<bool, StoreError> {
+        let from = self.numbered_key(DISMISSED, *numbers.start());
+        let to = layout::after_prefix(&self.numbered_key(DISMISSED, *numbers.end()));
+        Ok(!numbers.is_empty() && store.scan(Family::Node, &from, Some(&to))?.next().transpose()?.is_some())
     }
 
     // Attempts.
@@ -199,7 +301,7 @@ impl Rows {
         &self,
         store: &dyn View,
         id: EpochId,
-        target: &Target,
+        target: &[u8],
         mark: u64,
     ) -> Result<Option<[Effect; 2]>, StoreError> {
         let from = self.effect_key(id, target, mark.saturating_add(1));
@@ -210,9 +312,46 @@ impl Rows {
         Ok(Some([decode(&first.0, &first.1)?, decode(&last.0, &last.1)?]))
     }
 
+    /// Returns the times at which values of waiting entries end, from a time on, each with the number of its entry.
+    pub(super) fn endings<'a>(
+        &self,
+        store: &'a dyn View,
+        from_ms: u64,
+    ) -> Result<impl Iterator<Item = Result<(u64, u64), StoreError>> + use<'a>, StoreError> {
+        let rows = store.scan(
+            Family::Node,
+            &self.ending_key(from_ms, 0),
+            Some(&layout::after_prefix(&self.prefix(ENDING))),
+        )?;
+        Ok(rows.map(|row| row.and_then(|(key, value)| decode(&key, &value))))
+    }
+
+    /// Returns the first target with an effect in a range, or the last one.
+    pub(super) fn outer_target(
+        &self,
+        store: &dyn View,
+        id: EpochId,
+        range: &KeyRange,
+        is_last: bool,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let prefix = self.effects_prefix(id);
+        let from = self.effect_key(id, &range.start, 0);
+        let to = range.end.as_ref().map_or_else(|| layout::after_prefix(&prefix), |end| self.effect_key(id, end, 0));
+        if from >= to {
+            return Ok(None);
+        }
+        let mut rows = match is_last {
+            true => store.scan_reverse(Family::Node, &from, Some(&to))?,
+            false => store.scan(Family::Node, &from, Some(&to))?,
+        };
+        let target = |(key, _): (Bytes, _)| Some(Bytes::copy_from_slice(&unescape(&key[prefix.len()..])?.0));
+        Ok(rows.next().transpose()?.and_then(target))
+    }
+
     fn delete_effects(&self, batch: &mut Batch, entry: &Entry) {
-        for target in entry.intent.changes.iter().flat_map(Target::of_change) {
-            batch.delete(Family::Node, self.effect_key(entry.id(), &target, entry.number));
+        entry.ends_ms().for_each(|end_ms| batch.delete(Family::Node, self.ending_key(end_ms, entry.number)));
+        for target in entry.targets() {
+            batch.delete(Family::Node, self.effect_key(entry.id(), &target.bytes(), entry.number));
         }
     }
 
@@ -225,9 +364,17 @@ impl Rows {
     }
 
     fn entry_key(&self, number: u64) -> Bytes {
-        let mut key = self.prefix(ENTRY);
+        self.numbered_key(ENTRY, number)
+    }
+
+    fn numbered_key(&self, kind: u8, number: u64) -> Bytes {
+        let mut key = self.prefix(kind);
         key.put_u64(number);
         key.into()
+    }
+
+    fn ending_key(&self, end_ms: u64, number: u64) -> Bytes {
+        [&self.numbered_key(ENDING, end_ms)[..], &number.to_be_bytes()].concat().into()
     }
 
     fn attempt_key(&self, kind: u8, attempt: &WriteId) -> Bytes {
@@ -237,11 +384,16 @@ impl Rows {
         key.into()
     }
 
-    fn effect_key(&self, id: EpochId, target: &Target, number: u64) -> Bytes {
+    fn effects_prefix(&self, id: EpochId) -> Vec<u8> {
         let mut key = self.prefix(EFFECT);
         key.put_u64(id.namespace.0);
         key.put_u32(id.epoch.0);
-        escape(&target.bytes(), &mut key);
+        key
+    }
+
+    fn effect_key(&self, id: EpochId, target: &[u8], number: u64) -> Bytes {
+        let mut key = self.effects_prefix(id);
+        escape(target, &mut key);
         key.put_u64(number);
         key.into()
     }
@@ -261,6 +413,9 @@ fn get<T: DeserializeOwned>(store: &dyn View, key: &[u8]) -> Result<Option<T>, S
 }
 
 fn decode<T: DeserializeOwned>(key: &[u8], value: &Bytes) -> Result<T, StoreError> {
-    frame::decode(&layout::unguard(key, value)?)
-        .map_err(|error| StoreError::corrupt(format!("a row of an outbox cannot be read: {error}")))
+    frame::decode(&layout::unguard(key, value)?).map_err(unreadable)
+}
+
+fn unreadable(error: duet_proto::Error) -> StoreError {
+    StoreError::corrupt(format!("a row of an outbox cannot be read: {error}"))
 }

@@ -72,7 +72,7 @@ fn with_a_quorum_a_write_that_may_be_deferred_is_an_ordinary_one() -> Result<()>
         PUT ns/stock/keys/note?defer&ttl=keep x -> 409 cannot be deferred
         PUT ns/stock/keys/note?defer&lease=1 x -> 409 cannot be deferred
         POST ns/stock/batch?defer {"then":[{"delete_prefix":{"prefix":"n"}}]} -> 409 cannot be deferred
-        POST ns/stock/batch?defer {"if":[{"exists":{"key":"x"}}],"else":[{"delete":{"key":"note"}}]} -> 409 cannot be deferred
+        POST ns/stock/batch?defer {"if":[{"exists":{"key":"x"}}],"else":[{"delete":{"key":"other"}}]} -> 200 "held":false
         PUT ns/stock/keys/note?defer=repeated x -> 400 Idempotency-Key
         PUT ns/stock/keys/note?defer=maybe x -> 400 true, false or repeated
         POST ns/stock/batch?deferred {"then":[{"delete":{"key":"note"}}]} -> 400 a write takes defer
@@ -239,5 +239,36 @@ fn two_sites_sell_from_one_stock_through_an_unplanned_outage() -> Result<()> {
 
     link.heal()?;
     ensure!(tills.ask("audit")? == "ok");
+    Ok(())
+}
+
+#[test]
+#[ignore = "make test-all: needs root"]
+fn a_till_sells_through_twenty_drops_and_learns_each_fate() -> Result<()> {
+    let link = Link::make(3)?;
+    let served = Served::start(link.layout(), TLS)?;
+    for words in [
+        "ns create stock",
+        "ns set-deferred stock on",
+        "user add till --password",
+        "grant stock --to till --read --write",
+    ] {
+        served.duet(words)?;
+    }
+    let mut command = python()?;
+    command.arg(root().join("tests/clients/till.py")).arg(served.cluster.path("api.pem"));
+    let mut till = Program::start(command.env("DUET_URLS", served.urls.join(",")))?;
+
+    for drop in 0..20 {
+        served.duet("add stock cake 30")?;
+        till.ask("booked")?;
+        link.isolate(3)?;
+        till.ask("ticket")?;
+        if drop == 0 {
+            till.ask("offline")?;
+        }
+        link.heal()?;
+    }
+    ensure!(till.ask("audit")? == "ok");
     Ok(())
 }

@@ -206,6 +206,10 @@ impl<'a> Site<'a> {
                     check(sum == Some(1), &format!("the sum of {key} is {sum:?}"))?;
                 }
             }
+            "strong: mirror, or `--local` watch" => {
+                let mirror = stock.mirror("").await.map_err(text)?;
+                check(mirror.age() > Duration::from_secs(1), "a mirror of an old copy calls itself current")?;
+            }
             "`duet deferred`" => {
                 let waiting = stock.deferred().all().await.map_err(text)?;
                 check(!waiting.is_empty(), "no write is listed")?;

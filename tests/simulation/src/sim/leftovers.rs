@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duet_client::{
-    Batch, Check, Client, ClientError, Element, Grant, Grantee, Namespace, NewNamespace, Right, SettingsChange,
+    Batch, Check, Client, ClientError, Element, Fate, Grant, Grantee, Namespace, NewNamespace, Right, SettingsChange,
     Submitted,
 };
 use duet_proto::{
@@ -195,6 +195,9 @@ async fn resolve(stock: &Namespace) -> Result<(), String> {
     expect_code("a sale that runs again without tea", stock.run_again(sale).await, "compare_failed")?;
     expect_refused(stock, &[(sale.ticket, Refusal::Condition)]).await?;
     stock.dismiss_deferred(sale.ticket).await.map_err(text)?;
+    for (write, expected) in [(price, Fate::Booked), (sale, Fate::Dismissed)] {
+        check(stock.fate(write.ticket).await.map_err(text)? == Some(expected), "a write has another fate")?;
+    }
     expect_refused(stock, &[]).await
 }
 

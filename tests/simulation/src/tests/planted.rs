@@ -141,6 +141,11 @@ planted! {
 
     a_replay_that_ignores_the_mark: deferred, Router::ReplaysIgnoreMark, ["more than once", "but is listed", "a reader of waiting"];
     a_replay_without_conditions: deferred, Router::ReplaysWithoutConditions, ["its node had not seen"];
+    equal_values_that_count_as_seen: deferred_rivals, Router::ValuesAreIdentities, ["its node had not seen"];
+    deletes_that_count_as_expiries: deferred_rivals, Router::AbsenceIsExpiry, ["brought back"];
+    a_mark_of_another_cluster: deferred_rivals, Router::MarksOfAnyDisk, ["has vanished"];
+    a_write_that_overtakes_the_outbox: deferred_rivals, Router::OvertakesOutbox, ["has overtaken"];
+    a_lost_answer_that_gets_a_new_number: till, Router::FreshWritesRenumbered, ["in the books once", "the fate of", "with the waiting writes"];
     a_refusal_that_is_forgotten: deferred, Router::RefusalsForgotten, ["neither run nor"];
     a_ticket_before_the_sync: deferred, Router::TicketsBeforeSync, ["neither run nor", "a reader of waiting"];
 

@@ -67,6 +67,7 @@ simulations! {
     site_outages, all 8: |seed, bug| product(&ProductPlan::site_outage(seed), bug), [20 "acknowledged writes"];
     deferred, first 1, all 12: |seed, bug| sim::run_deferred(seed, bug).map(Progress::of),
         [20 "replayed writes", 3 "refused writes", 50 "reads of deliveries"];
+    till, first 1, all 8: |seed, bug| sim::run_till(seed, bug).map(Progress::of), [20 "tickets of a till", 3 "refused writes"];
     teams: |seed, bug| with(seed, [Feature::Rights, Feature::Quotas], bug), [];
     resumed_watches: |seed, bug| only(seed, Mode::Strong, [Feature::ResumedWatches, Feature::Switches], bug), [];
     reused_name: |seed, bug| only(seed, Mode::Strong, [Feature::ReusedName], bug), [];
@@ -164,6 +165,7 @@ simulations! {
     unconfirmed_snapshot, all 4: |seed, bug| sim::run_unconfirmed_snapshot(seed, bug).map(scripted), [];
     rejoining, first 1, all 8: |seed, bug| sim::run_rejoining(seed, bug).map(scripted), [];
     long_outage, all 2: |seed, bug| sim::run_long_outage(seed, bug).map(scripted), [];
+    deferred_rivals, first 1, all 6: |seed, bug| sim::run_rivals(seed, bug).map(scripted), [];
     deferred_leftovers, first 1, all 3: |seed, bug| sim::run_deferred_leftovers(seed, bug).map(scripted), [];
     restore_under_faults, first 1, all 16: |seed, bug| sim::run_restore_under_faults(seed, bug).map(judged), [40 "judged writes"];
     recovery_under_faults, first 1, all 16: |seed, bug| sim::run_recovery_under_faults(seed, bug).map(judged), [40 "judged writes"];

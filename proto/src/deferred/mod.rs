@@ -4,14 +4,16 @@
 //!   client ── write, may defer ──► outbox of node 3 ── Replay ──► log ──► Mark: number 17 has run, 16 was refused
 //! ```
 
+mod outbox;
+mod replay;
+
 use std::{fmt, str::FromStr};
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::{outbox::*, replay::*};
 use crate::{
-    Action, Condition, Epoch, Error, Lifetime, Mode, NamespaceId, NamespaceName, NodeId, Op, SessionId, Test,
-    TypedAction, WriteId, batch, bounded::list, frame, op::MANY, row,
+    Action, Condition, Error, Lifetime, Mode, NodeId, Op, Test, TypedAction, batch, bounded::list, op::MANY,
 };
 
 /// Whether a node may defer a write.
@@ -122,6 +124,9 @@ pub struct Intent {
     /// The changes, each of one key or element.
     #[serde(deserialize_with = "list::<_, _, MANY>")]
     pub changes: Vec<Action>,
+    /// The changes that run instead if the write is refused, unless for a permission or a quota. They travel beside the other fields.
+    #[serde(skip)]
+    pub otherwise: Vec<Action>,
 }
 
 impl Intent {
@@ -134,37 +139,44 @@ impl Intent {
             Op::Write { .. } | Op::CompareAndSet { .. } | Op::Batch { .. } => Intent::of_batch(&op.as_batch())?,
             _ => return Err(cannot_defer("requests of this kind")),
         };
-        if intent.changes.is_empty() {
+        if intent.all_changes().next().is_none() {
             return Err(cannot_defer("batches without a change"));
         }
         intent.conditions.iter().try_for_each(check_condition)?;
-        intent.changes.iter().try_for_each(check_change)?;
+        intent.all_changes().try_for_each(check_change)?;
         Ok(intent)
     }
 
     fn of_batch(actions: &[Action]) -> Result<Intent, Error> {
-        let (conditions, then) = match actions {
-            [Action::If { conditions, then, otherwise, .. }, rest @ ..] => {
-                let parts = batch::parts(rest, *then, *otherwise)
-                    .filter(|parts| !parts.otherwise.iter().chain(parts.after).any(Action::is_write))
-                    .ok_or_else(|| cannot_defer("changes that run if a condition fails"))?;
-                (conditions.clone(), parts.then)
-            }
-            actions => (Vec::new(), actions),
+        let changes = |actions: &[Action]| actions.iter().filter(|action| !action.is_read()).cloned().collect();
+        let [Action::If { conditions, then, otherwise, .. }, rest @ ..] = actions else {
+            return Ok(Intent { changes: changes(actions), ..Intent::default() });
         };
-        Ok(Intent { conditions, changes: then.iter().filter(|action| !action.is_read()).cloned().collect() })
+        let parts = batch::parts(rest, *then, *otherwise)
+            .filter(|parts| !parts.after.iter().any(Action::is_write))
+            .ok_or_else(|| cannot_defer("changes after the two parts of a condition"))?;
+        Ok(Intent {
+            conditions: conditions.clone(),
+            changes: changes(parts.then),
+            otherwise: changes(parts.otherwise),
+        })
+    }
+
+    /// Returns the changes of both parts.
+    pub fn all_changes(&self) -> impl Iterator<Item = &Action> {
+        self.changes.iter().chain(&self.otherwise)
     }
 
     /// Returns the batch that runs the write now. Its first result says whether the conditions held, if there are any.
     #[must_use]
     pub fn to_op(&self) -> Op {
-        let head = (!self.conditions.is_empty()).then(|| Action::If {
+        let head = (!self.conditions.is_empty() || !self.otherwise.is_empty()).then(|| Action::If {
             conditions: self.conditions.clone(),
             at_start: false,
             then: self.changes.len() as u32,
-            otherwise: 0,
+            otherwise: self.otherwise.len() as u32,
         });
-        Op::Batch { actions: head.into_iter().chain(self.changes.iter().cloned()).collect() }
+        Op::Batch { actions: head.into_iter().chain(self.all_changes().cloned()).collect() }
     }
 }
 
@@ -193,164 +205,6 @@ pub fn cannot_defer(what: &str) -> Error {
     Error::Unsupported { mode: Mode::Strong, why: format!("{what} cannot be deferred") }
 }
 
-/// A write in an outbox: one that waits, or one that was refused. A write that has run is in no list.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct DeferredWrite {
-    /// Its ticket.
-    pub ticket: Ticket,
-    /// Its user, if the client had one.
-    pub user: Option<String>,
-    /// The time at which it was deferred, in milliseconds since 1970.
-    pub deferred_ms: u64,
-    /// Its conditions and changes.
-    pub intent: Intent,
-    /// The reason why it was refused, or `None` while it waits.
-    pub refusal: Option<Refusal>,
-}
-
-impl DeferredWrite {
-    /// Returns a write for a list.
-    #[must_use]
-    pub fn new(
-        ticket: Ticket,
-        user: Option<String>,
-        deferred_ms: u64,
-        intent: Intent,
-        refusal: Option<Refusal>,
-    ) -> DeferredWrite {
-        DeferredWrite { ticket, user, deferred_ms, intent, refusal }
-    }
-}
-
-/// A request for the outbox that one node has for a name. The namespace need not exist any more.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OutboxRequest {
-    /// Returns a page of writes, in the order of their numbers.
-    List {
-        /// The first number.
-        from: u64,
-        /// The greatest number of writes.
-        limit: u32,
-        /// Whether to leave out the writes that wait.
-        only_refused: bool,
-    },
-    /// Returns a page with the write of this number, if there is one.
-    Find(u64),
-    /// Deletes the refused write with this number, if there is one.
-    Dismiss(u64),
-}
-
-/// A page of an outbox.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OutboxPage {
-    /// The writes that the client may read.
-    pub writes: Vec<DeferredWrite>,
-    /// The first number of the next page, if one follows.
-    pub next: Option<u64>,
-}
-
-/// The outbox of a namespace, in the report of a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OutboxStatus {
-    /// The namespace.
-    pub namespace: NamespaceName,
-    /// Whether the node defers writes of this namespace when it has no quorum.
-    pub accepts: bool,
-    /// The number of writes that wait.
-    pub waiting: u64,
-    /// The number of refused writes that nobody has dismissed.
-    pub refused: u64,
-    /// The size of all these writes, in bytes.
-    pub bytes: u64,
-    /// The time at which the first waiting write was deferred, in milliseconds since 1970.
-    pub oldest_ms: Option<u64>,
-}
-
-/// The next writes of an outbox, for the log. Without writes, it only reads the [`Mark`], in either mode.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replay {
-    /// The node of the outbox.
-    pub node: NodeId,
-    /// The namespace in which the writes were deferred. A restore gives its mark to the successor.
-    pub origin: NamespaceId,
-    /// The history in which the writes may run, or from which on the mark may be read.
-    pub era: Era,
-    /// The number that the mark must have. Otherwise nothing runs.
-    pub after: u64,
-    /// The writes, in the order of their numbers.
-    #[serde(deserialize_with = "list::<_, _, MANY>")]
-    pub writes: Vec<ReplayedWrite>,
-}
-
-/// A part of a namespace's history in which no mark goes back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Era {
-    /// The epoch.
-    pub epoch: Epoch,
-    /// The generation of the last recovery, or 0.
-    pub generation: u32,
-}
-
-/// One write of a [`Replay`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplayedWrite {
-    /// The number of its ticket.
-    pub number: u64,
-    /// The client's number for the write. It does not run if another copy has run.
-    pub attempt: Option<WriteId>,
-    /// The [owner](crate::idempotency::owner) of its idempotency key.
-    pub owner: Option<SessionId>,
-    /// The conditions that say that the values which it replaces are still those that its node has shown.
-    #[serde(deserialize_with = "list::<_, _, MANY>")]
-    pub unchanged: Vec<Condition>,
-    /// The same for values with a TTL. Each of these also holds if its key has no value.
-    #[serde(deserialize_with = "list::<_, _, MANY>")]
-    pub unchanged_or_ended: Vec<Condition>,
-    /// The write.
-    pub intent: Intent,
-    /// A refusal that the node has found itself. The log records it, because an earlier copy of the replay may still arrive.
-    pub refusal: Option<Refusal>,
-}
-
-impl Replay {
-    /// Returns the key of the record with the mark.
-    #[must_use]
-    pub fn mark_key(&self) -> Bytes {
-        Mark::key(self.origin, self.node)
-    }
-
-    /// Returns the changes of all writes.
-    pub fn changes(&self) -> impl Iterator<Item = &Action> {
-        self.writes.iter().flat_map(|write| &write.intent.changes)
-    }
-}
-
-/// The progress of one outbox. It is a record of the namespace, so it changes in the same step as the data.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mark {
-    /// The number of the last write that has run, or was refused.
-    pub number: u64,
-    /// The refusals of the last replay. The node stores them before it sends the next one.
-    pub refused: Vec<(u64, Refusal)>,
-}
-
-impl Mark {
-    /// Returns the key of a node's mark.
-    #[must_use]
-    pub fn key(origin: NamespaceId, node: NodeId) -> Bytes {
-        [row::OUTBOX_MARKS, &origin.0.to_be_bytes(), &node.0.to_be_bytes(), &[u8::MAX]].concat().into()
-    }
-
-    /// Reads the value of a record. Without one, nothing has run.
-    ///
-    /// # Errors
-    /// If the value is not a mark.
-    pub fn of(value: Option<&Bytes>) -> Result<Mark, Error> {
-        value.map_or_else(|| Ok(Mark::default()), |value| frame::decode(value))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -369,9 +223,13 @@ mod tests {
         let look = Action::Typed(TypedAction::Get(tea));
 
         let intent = batch(&[head.clone(), sale.clone(), look.clone(), look.clone()]).unwrap();
-        assert_eq!(intent, Intent { conditions, changes: vec![sale.clone()] });
+        assert_eq!(intent, Intent { conditions, changes: vec![sale.clone()], otherwise: Vec::new() });
         assert_eq!(Intent::of(&intent.to_op()), Ok(intent));
-        assert!(batch(&[head, look.clone(), look, sale]).is_err());
+
+        let both = batch(&[head.clone(), sale.clone(), look.clone(), sale.clone()]).unwrap();
+        assert_eq!(both.otherwise, both.changes);
+        assert_eq!(Intent::of(&both.to_op()), Ok(both));
+        assert!(batch(&[head, look.clone(), look.clone(), look, sale]).is_err());
     }
 
     #[test]

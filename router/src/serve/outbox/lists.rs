@@ -1,0 +1,238 @@
+//! Lists and counts with the waiting writes. [`Overlaid`] makes their effects look like rows, so the usual code lists them.
+//!
+//! The effects are sorted by their targets, like the rows. So the time for a page does not depend on the size of the outbox.
+
+use std::{iter, sync::Arc};
+
+use bytes::Bytes;
+use duet_proto::{
+    Action, ActionResult, Answer, BatchResult, Cursor, DataRequest, Entry, EpochId, Error, KeyRange, KeyScan, Listed,
+    Mode, NamespaceId, Op, Outcome, Record, ScanLimit, Stamp,
+    deferred::Mark,
+    next_key,
+    row::{self, Part, Slot, Writer},
+};
+use duet_store::View;
+use duet_typed::{Fault, RowIter, Rows, Stored};
+use itertools::Itertools;
+use tokio::time::Instant;
+
+use super::{
+    Outbox, mark_id,
+    overlay::{WAITING, error_of, has_ended, local_read, value_after},
+};
+use crate::{
+    cluster::{Cluster, engines},
+    serve::{Serving, dispatch},
+};
+
+/// Answers a list.
+pub(super) async fn answer(
+    serving: &Serving,
+    outbox: &Arc<Outbox>,
+    namespace: NamespaceId,
+    request: &DataRequest,
+    deadline: Instant,
+) -> Result<Answer, Error> {
+    let cluster = &*serving.cluster;
+    // This lets the replica write its latest changes to the store, and tells its age.
+    let mut probe =
+        local_read(request, Op::Scan { range: KeyRange::key("k"), limit: ScanLimit::default(), cursor: None });
+    probe.options.namespace_id.get_or_insert(namespace);
+    let meta = dispatch::run(serving, &probe, deadline).await?.meta;
+
+    let id = EpochId { namespace, epoch: meta.epoch };
+    let store = cluster.strong.store().snapshot();
+    let mark = Overlaid::open(cluster, outbox, &*store, id)?.mark;
+    let now_ms = cluster.clock.passed_ms();
+    let outbox = outbox.clone();
+    let op = request.op.clone();
+    let listed =
+        engines::off_thread(cluster, move |_| Ok(list(&Overlaid::at(&outbox, &*store, id, mark, now_ms), &op)));
+    let outcome = listed.await?.map_err(|fault| error_of(cluster, fault))?;
+    Ok(Answer { outcome, meta })
+}
+
+fn list(rows: &Overlaid<'_>, op: &Op) -> Result<Outcome, Fault> {
+    let mut outcome = match op {
+        Op::List(scan) if scan.revision.is_none() => duet_typed::list(rows, op)?,
+        Op::Items(scan) if scan.revision.is_none() => duet_typed::list(rows, op)?,
+        Op::Scan { range, limit, cursor } => {
+            let start =
+                cursor.as_ref().map(|cursor| next_key(&cursor.last)).unwrap_or_default().max(range.start.clone());
+            let scan =
+                KeyScan { range: KeyRange { start, end: range.end.clone() }, limit: *limit, ..KeyScan::default() };
+            let Outcome::Listed(page) = duet_typed::list(rows, &Op::List(scan.into()))? else {
+                return Err(cannot_show());
+            };
+            let plain = |line| if let Listed::Entry(entry) = line { Some(entry) } else { None };
+            // The rest begins with the key after the last one that was passed.
+            let cursor = |rest: KeyRange| Cursor {
+                epoch: rows.id.epoch,
+                last: rest.start.slice(..rest.start.len().saturating_sub(1)),
+            };
+            Outcome::Page { entries: page.lines.into_iter().filter_map(plain).collect(), next: page.rest.map(cursor) }
+        }
+        Op::Batch { actions } => {
+            let read = |action: &Action| match action {
+                Action::Typed(action) => duet_typed::read(rows, action),
+                _ => Err(cannot_show()),
+            };
+            let results = actions.iter().map(read).try_collect()?;
+            Outcome::Batch(BatchResult { stamp: Stamp::default(), revision: 0, compacted: 0, results })
+        }
+        _ => return Err(cannot_show()),
+    };
+
+    // A value that a waiting write has changed has no version yet.
+    let hide = |stamp: &mut Stamp| *stamp = if *stamp == WAITING { Stamp::default() } else { *stamp };
+    let hide_all = |entries: &mut Vec<Entry>| entries.iter_mut().for_each(|entry| hide(&mut entry.stamp));
+    match &mut outcome {
+        Outcome::Page { entries, .. } => hide_all(entries),
+        Outcome::Items(page) => page.items.iter_mut().for_each(|item| hide(&mut item.stamp)),
+        Outcome::Listed(page) => page.lines.iter_mut().for_each(|line| match line {
+            Listed::Entry(entry) => hide(&mut entry.stamp),
+            Listed::Typed(item) => hide(&mut item.stamp),
+            _ => {}
+        }),
+        Outcome::Batch(batch) => batch.results.iter_mut().for_each(|result| {
+            if let ActionResult::Read { entries, .. } = result {
+                hide_all(entries);
+            }
+        }),
+        _ => {}
+    }
+    Ok(outcome)
+}
+
+fn cannot_show() -> Fault {
+    let why = "only keys, elements, lists and watches of the present can be read with the deferred writes".into();
+    Error::Unsupported { mode: Mode::Strong, why }.into()
+}
+
+/// The rows of a replica as the node shows them: with the waiting writes, and without the values whose TTL is over.
+pub(super) struct Overlaid<'a> {
+    outbox: &'a Outbox,
+    store: &'a dyn View,
+    replica: Unexpired<'a>,
+    id: EpochId,
+    mark: u64,
+}
+
+impl<'a> Overlaid<'a> {
+    pub(super) fn open(
+        cluster: &Cluster,
+        outbox: &'a Outbox,
+        store: &'a dyn View,
+        id: EpochId,
+    ) -> Result<Self, Error> {
+        let key = Mark::key(mark_id(cluster, id.namespace, outbox.has_terms(cluster)), cluster.config.me);
+        let mark = Stored::new(store, id.namespace).get(&key).map_err(|fault| error_of(cluster, fault))?;
+        let mark = Mark::of(mark.as_ref().and_then(Record::live))?.number;
+        Ok(Overlaid::at(outbox, store, id, mark, cluster.clock.passed_ms()))
+    }
+
+    fn at(outbox: &'a Outbox, store: &'a dyn View, id: EpochId, mark: u64, now_ms: Option<u64>) -> Self {
+        Overlaid { outbox, store, replica: Unexpired { rows: Stored::new(store, id.namespace), now_ms }, id, mark }
+    }
+
+    /// Returns the row that the waiting writes give a key or an element, if they change it.
+    pub(super) fn waiting(&self, target: &Bytes) -> Result<Option<(Bytes, Record)>, Fault> {
+        let element = row::is_reserved(target).then(|| row::element_of(target));
+        // Receipts and TTLs are in no list.
+        if element == Some(None) {
+            return Ok(None);
+        }
+        let Some(effects) = self.outbox.rows.effects(self.store, self.id, target, self.mark)? else {
+            return Ok(None);
+        };
+
+        let element = element.flatten();
+        let replica = || {
+            element.as_ref().map_or(Ok(None), |element| {
+                Ok::<_, Fault>(duet_typed::get(&self.replica, element)?.map(|item| item.value))
+            })
+        };
+        let value = value_after(&effects, self.mark, self.replica.now_ms, replica)?;
+        let part = Part { writer: Writer::default(), slot: Slot::Value };
+        let key = element.map_or_else(|| target.clone(), |element| row::part_key(&element, part));
+        Ok(Some((key, value.map_or(Record::tombstone(WAITING), |value| Record::value(WAITING, value)))))
+    }
+
+    fn merged(&self, range: &KeyRange, is_reverse: bool) -> Result<RowIter<'_>, Fault> {
+        let is_kept = move |key: &Bytes| {
+            let target =
+                row::split_part(key).filter(|_| row::is_reserved(key)).map_or(&key[..], |(element, _)| element);
+            Ok::<_, Fault>(
+                row::is_life(key) || self.outbox.rows.effects(self.store, self.id, target, self.mark)?.is_none(),
+            )
+        };
+        let stored = if is_reverse { self.replica.range_reverse(range)? } else { self.replica.range(range)? };
+        let kept =
+            stored.filter_map(move |found| found.and_then(|row| Ok(is_kept(&row.0)?.then_some(row))).transpose());
+
+        let mut rest = range.clone();
+        let targets = iter::from_fn(move || {
+            let target = self.outbox.rows.outer_target(self.store, self.id, &rest, is_reverse).transpose()?;
+            match &target {
+                Ok(target) if is_reverse => rest.end = Some(target.clone()),
+                Ok(target) => rest.start = next_key(target),
+                Err(_) => rest.end = Some(Bytes::new()),
+            }
+            Some(target)
+        });
+        let range = range.clone();
+        let waiting = targets.filter_map(move |target| {
+            target.map_err(Fault::from).and_then(|target| self.waiting(&target)).transpose()
+        });
+        let waiting = waiting.filter_ok(move |(key, _)| range.contains(key));
+
+        Ok(Box::new(kept.merge_by(waiting, move |one, other| match (one, other) {
+            (Ok((one, _)), Ok((other, _))) => (one <= other) != is_reverse,
+            (one, _) => one.is_err(),
+        })))
+    }
+}
+
+impl Rows for Overlaid<'_> {
+    fn get(&self, key: &Bytes) -> Result<Option<Record>, Fault> {
+        match self.waiting(key)? {
+            Some((_, record)) => Ok(Some(record)),
+            None => self.replica.get(key),
+        }
+    }
+
+    fn range(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
+        self.merged(range, false)
+    }
+
+    fn range_reverse(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
+        self.merged(range, true)
+    }
+}
+
+/// The rows of a replica, in which each TTL that is over has ended.
+struct Unexpired<'a> {
+    rows: Stored<'a>,
+    now_ms: Option<u64>,
+}
+
+impl Unexpired<'_> {
+    fn end(&self, key: &Bytes, record: Record) -> Record {
+        if has_ended(record.deadline(), self.now_ms) { record.ended(key) } else { record }
+    }
+}
+
+impl Rows for Unexpired<'_> {
+    fn get(&self, key: &Bytes) -> Result<Option<Record>, Fault> {
+        Ok(self.rows.get(key)?.map(|record| self.end(key, record)))
+    }
+
+    fn range(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
+        Ok(Box::new(self.rows.range(range)?.map_ok(|(key, record)| (key.clone(), self.end(&key, record)))))
+    }
+
+    fn range_reverse(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
+        Ok(Box::new(self.rows.range_reverse(range)?.map_ok(|(key, record)| (key.clone(), self.end(&key, record)))))
+    }
+}

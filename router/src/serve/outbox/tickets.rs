@@ -1,0 +1,288 @@
+//! The lists and the fates of tickets.
+//!
+//! The node of a ticket knows its fate. Its namespace also has a *copy* of each refusal, which outlives that node's disk. Other
+//! nodes answer from these copies.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duet_proto::{
+    DataRequest, Error, KeyRange, Mode, NamespaceId, NamespaceName, NodeId, Op,
+    deferred::{
+        DeferredWrite, DetailedPage, Handling, OutboxPage, OutboxRequest, PageSummary, Replay, ReplayedWrite, Ticket,
+        refusal_keys,
+    },
+    frame,
+    portion::{PAGE_BYTES, Portion},
+};
+use duet_store::{Batch, StoreError, View};
+use duet_typed::{Rows as _, Stored};
+use itertools::Itertools;
+
+use super::{
+    Outbox, knows_terms, mark_id, replay,
+    rows::{self, Rows},
+};
+use crate::{
+    catalog::NamespaceRecord,
+    cluster::{Cluster, engines},
+    serve::Serving,
+};
+
+/// The writes in one page of a list.
+const LISTED: Portion = Portion::new("listed deferred writes", 1000, 2);
+
+/// Answers a request for the tickets of a node. The node that knows the client checks its permissions.
+pub(crate) async fn answer(
+    serving: &Serving,
+    name: &NamespaceName,
+    node: NodeId,
+    request: OutboxRequest,
+) -> Result<OutboxPage, Error> {
+    let cluster = &*serving.cluster;
+    let me = cluster.config.me;
+    let record = cluster.view().namespace(name).map(|entry| entry.record.clone());
+    if node != me && !record.as_ref().is_some_and(|record| engines::serves(cluster, record)) {
+        return Err(Error::Unavailable { node: me, why: format!("it has no replica of {name}") });
+    }
+    let tickets = Tickets { node, outbox: serving.outboxes.get(name).filter(|_| node == me), record };
+    let read = async |request| {
+        let tickets = tickets.clone();
+        let page = engines::off_thread(cluster, move |strong| Ok(tickets.read(&*strong.store().snapshot(), request)));
+        page.await?.map_err(|error| error.at(me))
+    };
+
+    let (mut from, to) = match request {
+        OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun(number)
+            if let Some(write) = read(OutboxRequest::Find(number)).await?.writes.pop()
+                && write.refusal.is_none() =>
+        {
+            return Err(Error::InvalidRequest {
+                why: format!("the write {} still waits; only a refused write can be dismissed", write.ticket),
+            });
+        }
+        OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun(number) => (number, number),
+        OutboxRequest::DismissRange { from, to } => (from, to),
+        _ => return read(request).await,
+    };
+    if node != me && cluster.view().is_active(node) {
+        return Err(Error::InvalidRequest { why: format!("only node {node} can dismiss its writes") });
+    }
+
+    let mut dismissed = 0;
+    loop {
+        let limit = u32::try_from(to.saturating_sub(from).saturating_add(1)).unwrap_or(u32::MAX);
+        let mut page = read(OutboxRequest::List { from, limit, only_refused: true }).await?;
+        page.writes.retain(|write| write.ticket.number <= to);
+        dismissed += page.writes.len() as u64;
+        tickets.dismiss(cluster, name, page.writes, matches!(request, OutboxRequest::DismissAsRun(_))).await?;
+        match page.next.filter(|next| *next <= to) {
+            Some(next) => from = next,
+            None => return Ok(summary(PageSummary { dismissed, ..PageSummary::default() })),
+        }
+    }
+}
+
+/// Passes all writes on a disk to `take`, in pages.
+pub(crate) fn read_all<E: From<StoreError>>(
+    store: &dyn View,
+    node: NodeId,
+    mut take: impl FnMut(&NamespaceName, OutboxPage) -> Result<(), E>,
+) -> Result<(), E> {
+    for (name, totals) in rows::all_totals(store)? {
+        let rows = Rows::new(name);
+        let mut next = (totals.waiting + totals.refused > 0).then_some(0);
+        while let Some(from) = next {
+            let writes = rows.entries(store, from)?.map_ok(|entry| (entry.size(), entry.listed(node)));
+            let page = page_of(writes, LISTED.get(), false)?;
+            next = page.next;
+            take(&rows.name, page)?;
+        }
+    }
+    Ok(())
+}
+
+/// Stores or deletes the copies of refusals. An eventual namespace keeps those that it has.
+pub(super) async fn send_copies(
+    cluster: &Cluster,
+    name: &NamespaceName,
+    record: &NamespaceRecord,
+    node: NodeId,
+    copies: Vec<(u64, Option<DeferredWrite>)>,
+) -> Result<(), Error> {
+    if copies.is_empty() || record.mode != Mode::Strong || !knows_terms(cluster) {
+        return Ok(());
+    }
+    let encode = |write| frame::encode(&DetailedPage::from(OutboxPage::of(vec![write])));
+    let copies = Vec::from_iter(copies.into_iter().map(|(number, write)| (number, write.map(encode))));
+    let bytes = copies.iter().flat_map(|(_, copy)| copy).map(|copy| copy.len() as u64).sum();
+    let write = |(number, copy)| ReplayedWrite { number, handling: Handling::Copy(copy), ..ReplayedWrite::default() };
+    let writes = copies.into_iter().map(write).collect();
+
+    let replay = Replay { node, mark: mark_id(cluster, record.id, true), era: record.era(), after: 0, writes };
+    let mut request = DataRequest::new(name.clone(), Op::Replay(Box::new(replay)));
+    request.options.namespace_id = Some(record.id);
+    replay::forward(cluster, request, bytes).await.map(drop)
+}
+
+/// Returns the highest number among a node's copied refusals, or 0. A restore may have brought those of another cluster.
+pub(super) fn last_copy(store: &dyn View, namespace: NamespaceId, node: NodeId) -> Result<u64, StoreError> {
+    let rows = Stored::new(store, namespace);
+    let last = rows.range_reverse(&refusal_keys(Ticket { node, number: 0 }, node))?;
+    Ok(copies(last).next().transpose()?.map_or(0, |(_, write)| write.ticket.number))
+}
+
+/// The tickets of one node, as far as this node knows them.
+#[derive(Clone)]
+struct Tickets {
+    node: NodeId,
+    /// The outbox, if the tickets are those of this node.
+    outbox: Option<Arc<Outbox>>,
+    record: Option<Arc<NamespaceRecord>>,
+}
+
+/// A write with its size.
+type Listed = Result<(u64, DeferredWrite), StoreError>;
+
+impl Tickets {
+    fn read(&self, store: &dyn View, request: OutboxRequest) -> Result<OutboxPage, StoreError> {
+        match request {
+            OutboxRequest::List { from, limit, only_refused } => {
+                self.list(store, from, LISTED.get().min(limit.max(1) as usize), only_refused)
+            }
+            OutboxRequest::Find(number) => self.find(store, number),
+            _ => Ok(summary(PageSummary { owners: self.owners(store)?, ..PageSummary::default() })),
+        }
+    }
+
+    fn list(&self, store: &dyn View, from: u64, most: usize, only_refused: bool) -> Result<OutboxPage, StoreError> {
+        let own = self.outbox.as_ref().map(|outbox| {
+            let last = if only_refused { outbox.totals().last_refused } else { u64::MAX };
+            let entries = outbox.rows.entries(store, from)?;
+            let entries = entries.take_while(move |entry| !entry.as_ref().is_ok_and(|entry| entry.number > last));
+            Ok::<_, StoreError>(entries.map_ok(|entry| (entry.size(), entry.listed(self.node))))
+        });
+        let rows = self.record.as_ref().map(|record| Stored::new(store, record.id));
+        let range = refusal_keys(Ticket { node: self.node, number: from }, self.node);
+        let copied = rows.as_ref().map(|rows| rows.range(&range)).transpose()?.into_iter().flat_map(copies);
+
+        // The outbox decides about its own tickets. The copies of those are passed over only as far as the page reaches.
+        let number = |write: &Listed| write.as_ref().map_or(0, |(_, write)| write.ticket.number);
+        let own = own.transpose()?.into_iter().flatten().map(|write| (true, write));
+        let both = own.merge_by(copied.map(|write| (false, write)), |one, other| number(&one.1) <= number(&other.1));
+        let is_foreign = |write: &Listed| !matches!(self.was_issued(store, number(write)), Ok(true));
+        page_of(
+            both.filter(|(is_own, write)| *is_own || is_foreign(write)).map(|(_, write)| write),
+            most,
+            only_refused,
+        )
+    }
+
+    fn find(&self, store: &dyn View, number: u64) -> Result<OutboxPage, StoreError> {
+        if let Some(outbox) = &self.outbox {
+            if let Some(entry) = outbox.rows.entry(store, number)? {
+                return Ok(OutboxPage::of(vec![entry.listed(self.node)]));
+            }
+            if self.was_issued(store, number)? {
+                let was_dismissed = Some(outbox.rows.was_dropped(store, number)?);
+                return Ok(summary(PageSummary { was_dismissed, ..PageSummary::default() }));
+            }
+        }
+        let ticket = Ticket { node: self.node, number };
+        Ok(OutboxPage::of(Vec::from_iter(
+            self.first_copy(store, &refusal_keys(ticket, self.node))?.filter(|write| write.ticket == ticket),
+        )))
+    }
+
+    fn owners(&self, store: &dyn View) -> Result<Vec<NodeId>, StoreError> {
+        let mut owners = Vec::new();
+        let mut next = Some(0);
+        while let Some(node) = next.map(NodeId)
+            && let Some(write) =
+                self.first_copy(store, &refusal_keys(Ticket { node, number: 0 }, NodeId(u32::MAX)))?
+        {
+            owners.push(write.ticket.node);
+            next = write.ticket.node.0.max(node.0).checked_add(1);
+        }
+        Ok(owners)
+    }
+
+    fn first_copy(&self, store: &dyn View, range: &KeyRange) -> Result<Option<DeferredWrite>, StoreError> {
+        let Some(record) = &self.record else { return Ok(None) };
+        let first = copies(Stored::new(store, record.id).range(range)?).next();
+        Ok(first.transpose()?.map(|(_, write)| write))
+    }
+
+    fn was_issued(&self, store: &dyn View, number: u64) -> Result<bool, StoreError> {
+        self.outbox.as_ref().map_or(Ok(false), |outbox| outbox.rows.was_issued(store, number))
+    }
+
+    /// Deletes refused writes. Their copies go first: otherwise they would return to the list if this node were lost.
+    async fn dismiss(
+        &self,
+        cluster: &Cluster,
+        name: &NamespaceName,
+        writes: Vec<DeferredWrite>,
+        was_run_again: bool,
+    ) -> Result<(), Error> {
+        let fault = |error: StoreError| error.at(cluster.config.me);
+        let store = &**cluster.strong.store();
+        let numbers = Vec::from_iter(writes.iter().map(|write| write.ticket.number));
+        if let Some(record) = &self.record {
+            let is_copy = |number| !matches!(&self.outbox, Some(outbox) if matches!(outbox.rows.entry(store, number), Ok(Some(_))));
+            if record.mode != Mode::Strong && numbers.iter().copied().any(is_copy) {
+                let why = "the refusals of a lost node can be dismissed only in strong mode".into();
+                return Err(Error::Unsupported { mode: record.mode, why });
+            }
+            send_copies(cluster, name, record, self.node, numbers.iter().map(|number| (*number, None)).collect())
+                .await?;
+        }
+
+        let Some(outbox) = &self.outbox else { return Ok(()) };
+        let turn = outbox.turn.lock().await;
+        let mut batch = Batch::new();
+        let mut totals = outbox.totals();
+        for number in numbers {
+            if let Some(entry) = outbox.rows.entry(store, number).map_err(fault)? {
+                outbox.rows.delete(&mut batch, &entry, &mut totals);
+                outbox.rows.note_dismissed(&mut batch, number, was_run_again);
+            }
+        }
+        outbox.write(cluster, batch, totals).map_err(fault)?;
+        drop(turn);
+        outbox.sync(cluster).await.map_err(fault)
+    }
+}
+
+/// Reads the records of copied refusals.
+fn copies(records: duet_typed::RowIter<'_>) -> impl Iterator<Item = Listed> {
+    let decode = |value: &Bytes| {
+        let write = frame::decode::<DetailedPage>(value).ok().and_then(|page| OutboxPage::from(page).writes.pop());
+        Ok((value.len() as u64, write.ok_or_else(|| StoreError::corrupt("the copy of a refusal cannot be read"))?))
+    };
+    records.filter_map(move |found| match found {
+        Ok((_, record)) => record.live().map(decode),
+        Err(fault) => Some(Err(fault.into())),
+    })
+}
+
+fn page_of(writes: impl Iterator<Item = Listed>, most: usize, only_refused: bool) -> Result<OutboxPage, StoreError> {
+    let mut page = OutboxPage::default();
+    let mut bytes = 0;
+    for write in writes {
+        let (size, write) = write?;
+        if page.writes.len() == most || bytes >= PAGE_BYTES.get() as u64 {
+            page.next = Some(write.ticket.number);
+            break;
+        }
+        bytes += size;
+        if !only_refused || write.refusal.is_some() {
+            page.writes.push(write);
+        }
+    }
+    Ok(page)
+}
+
+fn summary(summary: PageSummary) -> OutboxPage {
+    OutboxPage { summary, ..OutboxPage::default() }
+}

@@ -1,0 +1,279 @@
+//! Watches with the waiting writes. A watcher gets the shown value of a target whenever a write to it arrives, is refused, or runs,
+//! and when its TTL is over.
+//!
+//! An ordinary watch of the replica runs beside that. Its cursor also carries a [`Position`] in the outbox.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use duet_proto::{
+    Answer, Attributes, DataRequest, ElementChange, EpochId, Error, Hlc, KeyChange, Kind, NamespaceId, NodeId, Op,
+    Outcome, Stamp, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart, limits,
+    portion::PAGE_BYTES,
+    row::{self, Row},
+};
+use duet_store::{Family, StoreError, View, layout};
+use duet_typed::{Fault, Rows, Stored};
+use itertools::Itertools;
+use tokio::time::Instant;
+
+use super::{
+    Outbox,
+    lists::Overlaid,
+    overlay::{Target, WAITING, error_of, local_read},
+    rows::{Entry, Totals},
+};
+use crate::serve::{Serving, dispatch};
+
+/// Stands for the last entry that was returned, while the waiting writes follow the present entries of the replica.
+const REPLICA_DONE: &[u8] = &[u8::MAX; 8];
+/// The writers under which a cursor has its position. The cursor of a strong epoch has no other use for writers.
+const WRITERS: [NodeId; 3] = [NodeId(u32::MAX - 2), NodeId(u32::MAX - 1), NodeId(u32::MAX)];
+
+/// What a watcher knows of an outbox.
+#[derive(Clone, Copy)]
+struct Position {
+    /// It knows the fates of the entries before this one.
+    undecided: u64,
+    /// It knows the effects of the entries before this one.
+    untold: u64,
+    /// It knows of the TTLs that have ended before this time.
+    unended_ms: u64,
+}
+
+impl Position {
+    fn of(cursor: &WatchCursor) -> Option<Position> {
+        let [(first, Hlc(undecided)), (second, Hlc(untold)), (third, Hlc(unended_ms))] = cursor.seen[..] else {
+            return None;
+        };
+        ([first, second, third] == WRITERS).then_some(Position { undecided, untold, unended_ms })
+    }
+
+    fn is_behind(self, totals: Totals) -> bool {
+        self.undecided < totals.first || totals.waiting > 0 && self.untold <= totals.last
+    }
+}
+
+/// Answers a watch. `strong` is the namespace, if it is strong.
+pub(super) async fn answer(
+    serving: &Serving,
+    strong: Option<NamespaceId>,
+    request: &DataRequest,
+    watch: &Watch,
+    deadline: Instant,
+) -> Result<Answer, Error> {
+    let cluster = &*serving.cluster;
+    let mut watch = watch.clone();
+    let mut position = None;
+    let mut begins = watch.start == WatchStart::Snapshot;
+    if let WatchStart::After(cursor) = &mut watch.start
+        && let Some(known) = Position::of(cursor)
+    {
+        if strong.is_none() || cursor.local.is_some_and(|local| local.node != cluster.config.me) {
+            return Err(compacted("the watcher has seen the deferred writes of another node or epoch"));
+        }
+        position = Some(known);
+        begins = cursor.scanned.is_some();
+        cursor.scanned.take_if(|scanned| scanned == REPLICA_DONE);
+        cursor.seen.clear();
+    }
+    let Some(namespace) = strong else {
+        return dispatch::run(serving, &local_read(request, request.op.clone()), deadline).await;
+    };
+
+    let outbox = serving.outboxes.open(&request.namespace);
+    let mut progress = outbox.progress.subscribe();
+    let totals = outbox.totals();
+    let untold = if watch.start == WatchStart::Now { totals.last + 1 } else { totals.first };
+    let unended_ms = if begins { 0 } else { cluster.clock.now_ms() };
+    let mut position = position.unwrap_or(Position { undecided: totals.first, untold, unended_ms });
+    let fault = |fault| error_of(cluster, fault);
+    let next_end = endings(&outbox, &**cluster.strong.store(), namespace, position.unended_ms).map_err(fault)?.next();
+    if let Some(Ok((end_ms, _))) = next_end
+        && let Some(now_ms) = cluster.clock.passed_ms()
+    {
+        watch.hold_ms = watch.hold_ms.min(end_ms.saturating_sub(now_ms).try_into().unwrap_or(u32::MAX));
+    }
+    let has_types = matches!(request.op, Op::WatchAll(_));
+    let of_replica = async |hold_ms| {
+        let watch = Box::new(Watch { hold_ms, ..watch.clone() });
+        let op = if has_types { Op::WatchAll(watch) } else { Op::Watch(watch) };
+        dispatch::run(serving, &local_read(request, op), deadline).await
+    };
+
+    // Only a watch with a cursor can wait: a second request for `Now` would miss the changes in between.
+    let may_wait = !begins && matches!(watch.start, WatchStart::After(_));
+    let has_news = progress.wait_for(|progress| !may_wait || position.is_behind(progress.totals));
+    let held = tokio::select! {
+        biased;
+        _ = async { has_news.await.map(drop) } => None,
+        answer = of_replica(watch.hold_ms) => Some(answer),
+    };
+    let mut answer = match held {
+        Some(answer) => answer?,
+        None => of_replica(0).await?,
+    };
+    let Outcome::Watched(page) = &mut answer.outcome else { return Ok(answer) };
+
+    let totals = outbox.totals();
+    let store = cluster.strong.store().snapshot();
+    let rows = Overlaid::open(cluster, &outbox, &*store, EpochId { namespace, epoch: answer.meta.epoch })?;
+    let mut targets = BTreeSet::new();
+    if page.next.scanned.is_none() {
+        targets = news(&outbox, &*store, totals, &mut position).map_err(fault)?;
+        let now_ms = cluster.clock.passed_ms().unwrap_or(0);
+        let has_more = add_ended(&outbox, &*store, namespace, now_ms, &mut position, &mut targets).map_err(fault)?;
+        if begins && (has_more || position.is_behind(totals)) {
+            page.next.scanned = Some(Bytes::from_static(REPLICA_DONE));
+        }
+    }
+    targets.retain(|target| match target {
+        Target::Key(key) => watch.range.contains(key),
+        Target::Element(element) => has_types && watch.range.contains(&element.key),
+        Target::Receipt(..) | Target::Life(_) => false,
+    });
+    show(&rows, page, targets).map_err(fault)?;
+    page.next.seen =
+        WRITERS.into_iter().zip([position.undecided, position.untold, position.unended_ms].map(Hlc)).collect();
+    Ok(answer)
+}
+
+/// Returns the targets of the next entries that have arrived or were refused, and moves the position behind them.
+fn news(
+    outbox: &Outbox,
+    store: &dyn View,
+    totals: Totals,
+    position: &mut Position,
+) -> Result<BTreeSet<Target>, Fault> {
+    let decided = position.undecided..totals.first.min(position.untold);
+    if !decided.is_empty() && outbox.rows.has_dismissed(store, decided.start..=decided.end - 1)? {
+        return Err(compacted("a refused write was dismissed before the watcher has heard of the refusal").into());
+    }
+
+    let mut targets = BTreeSet::new();
+    let mut bytes = 0;
+    // Returns the number at which the page is full.
+    let mut collect = |from, to| -> Result<u64, Fault> {
+        for entry in outbox.rows.entries(store, from)? {
+            let entry = entry?;
+            if entry.number >= to
+                || bytes >= PAGE_BYTES.get() as u64
+                || targets.len() >= limits::SCAN_ENTRIES as usize
+            {
+                return Ok(entry.number.min(to));
+            }
+            bytes += entry.size();
+            targets.extend(entry.targets());
+        }
+        Ok(to)
+    };
+    let undecided = if decided.is_empty() { decided.end } else { collect(decided.start, decided.end)? };
+    position.undecided = if undecided == decided.end { totals.first.max(position.undecided) } else { undecided };
+    position.untold = collect(position.untold.max(position.undecided), totals.last + 1)?.max(position.untold);
+    Ok(targets)
+}
+
+/// A value with a TTL.
+enum Ending {
+    /// The row of a replica: a plain value, or the TTL of a typed one.
+    Row(Bytes),
+    /// A value of the waiting entry with this number.
+    Entry(u64),
+}
+
+/// Returns the values that end from a time on, the first end first.
+fn endings<'a>(
+    outbox: &Outbox,
+    store: &'a dyn View,
+    namespace: NamespaceId,
+    from_ms: u64,
+) -> Result<impl Iterator<Item = Result<(u64, Ending), StoreError>> + use<'a>, Fault> {
+    let (_, to) = layout::prefix_range(layout::expiry_prefix(namespace));
+    let rows = store.scan(Family::Namespace, &layout::expiry_key(namespace, from_ms, &[]), Some(&to))?;
+    let rows = rows.map(|row| layout::split_expiry_key(&row?.0)).map_ok(|(end_ms, key)| (end_ms, Ending::Row(key)));
+    let entries = outbox.rows.endings(store, from_ms)?.map_ok(|(end_ms, number)| (end_ms, Ending::Entry(number)));
+    Ok(rows.merge_by(entries, |one, other| {
+        one.as_ref().map(|one| one.0).ok() <= other.as_ref().map(|other| other.0).ok()
+    }))
+}
+
+/// Adds the targets whose TTL is over, because the log of a node that is cut off ends none. Returns whether more are left.
+fn add_ended(
+    outbox: &Outbox,
+    store: &dyn View,
+    namespace: NamespaceId,
+    now_ms: u64,
+    position: &mut Position,
+    targets: &mut BTreeSet<Target>,
+) -> Result<bool, Fault> {
+    for found in endings(outbox, store, namespace, position.unended_ms)? {
+        let (end_ms, ending) = found?;
+        // A page ends only between two times.
+        if end_ms > now_ms || end_ms >= position.unended_ms && targets.len() >= limits::SCAN_ENTRIES as usize {
+            return Ok(end_ms <= now_ms);
+        }
+        position.unended_ms = end_ms + 1;
+
+        match ending {
+            Ending::Entry(number) => {
+                targets.extend(outbox.rows.entry(store, number)?.iter().flat_map(Entry::targets))
+            }
+            Ending::Row(key) if row::is_life(&key) => {
+                let range = row::rows_of_kinds(&row::owner(&key), Kind::Counter, Kind::Set);
+                for found in Stored::new(store, namespace).range(&range)? {
+                    if let Some(Row::Part(element, _)) = Row::parse(&found?.0) {
+                        targets.insert(Target::Element(element));
+                    }
+                }
+            }
+            Ending::Row(key) => targets.extend(row::is_plain(&key).then_some(Target::Key(key))),
+        }
+    }
+    Ok(false)
+}
+
+/// Gives the events of the replica their shown values, and adds one for each of `targets`.
+fn show(rows: &Overlaid<'_>, page: &mut WatchPage, targets: BTreeSet<Target>) -> Result<(), Fault> {
+    for event in &mut page.events {
+        let target = match event {
+            WatchEvent::Changed(change) => Target::Key(change.key.clone()),
+            WatchEvent::ElementChanged(change) => Target::Element(change.element.clone()),
+            _ => continue,
+        };
+        if rows.waiting(&target.bytes())?.is_some() {
+            *event = event_of(rows, target)?;
+        }
+    }
+    for target in targets {
+        page.events.push(event_of(rows, target)?);
+    }
+    Ok(())
+}
+
+fn event_of(rows: &Overlaid<'_>, target: Target) -> Result<WatchEvent, Fault> {
+    let split = |found: Option<(Stamp, Bytes)>| {
+        let (stamp, value) = found.unzip();
+        (stamp.filter(|stamp| *stamp != WAITING).unwrap_or_default(), value)
+    };
+    if let Target::Element(element) = target {
+        let (stamp, value) = split(duet_typed::get(rows, &element)?.map(|item| (item.stamp, item.value)));
+        return Ok(WatchEvent::ElementChanged(ElementChange::new(element, value, stamp, 0)));
+    }
+    let key = target.bytes();
+    let (stamp, value) = split(rows.get(&key)?.and_then(|record| Some((record.stamp, record.live()?.clone()))));
+    let none = Attributes::default();
+    Ok(WatchEvent::Changed(KeyChange {
+        key,
+        stamp,
+        value,
+        attributes: none,
+        expired: false,
+        previous: None,
+        previous_attributes: none,
+        revision: 0,
+    }))
+}
+
+fn compacted(why: &str) -> Error {
+    Error::Compacted { why: why.into(), first: None }
+}
