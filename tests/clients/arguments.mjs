@@ -26,6 +26,7 @@ const METHODS = {
   dismissDeferred: ["1-1"],
   elements: [],
   expire: ["k", 1000],
+  fate: ["1-1"],
   field: ["k", "f"],
   fields: ["k"],
   get: ["k"],
@@ -64,7 +65,7 @@ test("each method refuses wrong arguments and unknown options", async (t) => {
   const node = await mock(t, (request) => request.refuse("invalid_request", "caller"));
   const shop = new Client(node.url).namespace("shop");
   const others = Object.getOwnPropertyNames(Object.getPrototypeOf(shop)).filter((name) => !Object.hasOwn(METHODS, name));
-  assert.deepEqual(others.sort(), ["age", "constructor", "followConflicts", "newSession", "resume", "session", "tuned"]);
+  assert.deepEqual(others.sort(), ["age", "constructor", "followConflicts", "newSession", "refusals", "resume", "session", "tuned"]);
 
   for (const [name, args] of Object.entries(METHODS)) {
     const refuses = (...given) => assert.rejects(finish(() => shop[name](...given)), TypeError, name);

@@ -34,7 +34,11 @@ for (const [mode, shop] of Object.entries({ strong: stock, eventual: carts })) {
 
   test(`a mirror follows its prefix in ${mode} mode`, async (t) => {
     await shop.putJson("flags/größe", { ttl: 5 });
+    await shop.add("flags/visits", 3);
+    await shop.setField("flags/theme", "colour", "blue");
     const mirror = await shop.mirror("flags/", { signal: t.signal });
+    assert.deepEqual([await shop.count({ prefix: "flags/" }), await shop.count({ prefix: "flags/", typed: false })], [3, 1]);
+    assert.deepEqual([mirror.size, mirror.get("flags/visits").text, mirror.elements("flags/theme")[0].text], [2, "3", "blue"]);
     assert.deepEqual(mirror.get(Buffer.from("flags/größe")).json(), { ttl: 5 });
 
     await shop.batch([{ delete_prefix: { prefix: "flags/" } }, { put: { key: "flags/dark", value: "on" } }]);

@@ -54,8 +54,10 @@ class Habits(ClientTest):
         def follow(data):
             data.put(f"{self.key}/a", "1")
             data.add(f"{self.key}/counter")
+            data.set_field(f"{self.key}/map", "colour", "blue")
             mirror = data.mirror(self.key)
-            self.assertEqual([entry.text for entry in mirror.values()], ["1"])
+            self.assertEqual([(entry.type, entry.text) for entry in mirror.values()], [(None, "1"), ("counter", "1")])
+            self.assertEqual(mirror.elements(f"{self.key}/map")[b"colour"].text, "blue")
 
             data.batch([step.delete_prefix(self.key), step.put(f"{self.key}/b", "2")])
             until(lambda: [entry.text for entry in mirror.values()] == ["2"])

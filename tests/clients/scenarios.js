@@ -110,9 +110,9 @@ const questions = {
   },
   append: (key, suffix) => ns.update(key, (entry) => `${entry?.text ?? ""}${suffix}`),
   expire: (key, ms) => ns.expire(key, Number(ms) || "never"),
-  scan: (prefix, ...words) => ns.scan({ prefix, ...listOptions(words) }),
-  folder: (prefix, ...words) => ns.scan({ prefix, folders: true, ...listOptions(words) }),
-  count: (prefix) => ns.count({ prefix }),
+  scan: (prefix, ...words) => ns.scan({ prefix, typed: false, ...listOptions(words) }),
+  folder: (prefix, ...words) => ns.scan({ prefix, typed: false, folders: true, ...listOptions(words) }),
+  count: (prefix) => ns.count({ prefix, typed: false }),
 
   // Counters and maps.
   add: (key, amount) => ns.add(key, BigInt(amount)),

@@ -112,9 +112,10 @@ class Commands:
                 value = await call(ns.get_json, key)
                 return None if value is None else json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
             case (("scan" | "folder"), prefix, *words):
-                return await listed(ns.scan(prefix=prefix, folders=command == "folder", page_size=2, **list_options(words)))
+                options = {"typed": False, "folders": command == "folder", **list_options(words)}
+                return await listed(ns.scan(prefix=prefix, page_size=2, **options))
             case "count", prefix:
-                return await call(ns.count, prefix=prefix)
+                return await call(ns.count, prefix=prefix, typed=False)
             case "history", key:
                 return await listed(ns.history(key))
 

@@ -92,7 +92,7 @@ test("a mirror shows only whole states", async (t) => {
     request.event("complete", {}, "2");
   });
   const mirror = await flagsAt(node).mirror("", { signal: t.signal });
-  assert.deepEqual(mirror.keys(), ["old"]);
+  assert.deepEqual(mirror.keys(), ["old", "visits"]);
 
   // The connection breaks while all keys are read again.
   node.requests[0].event("restarted");
@@ -100,7 +100,7 @@ test("a mirror shows only whole states", async (t) => {
   node.requests[0].response.end();
   const second = await eventually(() => node.requests[1]);
   assert.equal(await mirror.changed({ timeout: 0 }), false);
-  assert.deepEqual(mirror.keys(), ["old"]);
+  assert.deepEqual(mirror.keys(), ["old", "visits"]);
 
   second.event("complete", {}, "4");
   assert(await mirror.changed());

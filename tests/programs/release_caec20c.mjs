@@ -217,7 +217,8 @@ async function history(past) {
 
   const earlier = { revision, local: false };
   equal((await past.get("price", earlier))?.text, "4");
-  deepEqual(await each("text", past.scan(earlier)), ["4"]);
+  // `typed` is the step that the changelog asks for.
+  deepEqual(await each("text", past.scan({ ...earlier, typed: false })), ["4"]);
   deepEqual(await each("key", past.elements(earlier)), ["cart", "sold", "tags"]);
   equal(await past.counter("sold", earlier), 1n);
   ok(await past.hasMember("tags", "red", earlier));

@@ -214,7 +214,8 @@ def history(past: Namespace) -> None:
 
     assert [entry.text for entry in past.history(key="price")] == ["5", "4"]
     assert found(past.get("price", revision=revision, local=False)).text == "4"
-    assert [entry.text for entry in past.scan(revision=revision, local=False)] == ["4"]
+    # `typed` is the step that the changelog asks for.
+    assert [entry.text for entry in past.scan(revision=revision, local=False, typed=False)] == ["4"]
     assert keys(past.elements(revision=revision, local=False)) == [b"cart", b"sold", b"tags"]
     assert past.counter("sold", revision=revision, local=False) == 1
     assert past.has_member("tags", "red", revision=revision, local=False)

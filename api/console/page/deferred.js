@@ -43,13 +43,14 @@ export function deferredPage({ name }) {
     return h("button", { onclick: asks ? act(ticket, action) : ask }, asks ? confirmation : text);
   };
 
-  const item = ({ ticket, node, user, deferred_ms, detail, if: conditions, then: steps }) => {
-    const lines = [...conditions.map((condition) => `if ${describe(condition)}`), ...steps.map(describe)];
+  const item = ({ ticket, node, user, deferred_ms, detail, if: conditions, then: steps, else: otherwise = [], else_ran, failed }) => {
+    const lines = [...conditions.map((condition) => `if ${describe(condition)}`), ...steps.map(describe), ...otherwise.map((step) => `else ${describe(step)}`)];
     return h(
       "article.card.conflict",
       { key: ticket },
       h("h2", `Ticket ${ticket}`),
       h("p", detail ? state("bad", `Refused: ${detail}.`) : state("warning", "Waits for a quorum.")),
+      failed && h("p", "It has failed at ", h("code", describe(failed)), else_ran ? ". The steps after else have run." : "."),
       h("p.quiet", [user, `node ${node}`, moment(deferred_ms)].filter(Boolean).join(", ")),
       h("ul.lines", lines.slice(0, STEPS).map((line) => h("li", h("code", line))), lines.length > STEPS && h("li", `and ${count(lines.length - STEPS)} more`)),
       chosen.ticket === ticket && failure(chosen.error),

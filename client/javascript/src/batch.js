@@ -68,12 +68,23 @@ export class Deferred {
  * @property {number} deferredMs The time at which it was deferred, in milliseconds since 1970.
  * @property {Record<string, any>[]} conditions As in the JSON of the HTTP API.
  * @property {Record<string, any>[]} steps
+ * @property {Record<string, any>[]} otherwise
+ * @property {boolean} otherwiseRan Whether the steps `otherwise` have run in place of the refused ones.
+ * @property {Record<string, any>} [failed] The condition that does not hold, or the step that would replace an unseen value.
+ */
+
+/**
+ * @typedef {object} Fate What has become of a ticket.
+ * @property {"waiting" | "booked" | "refused" | "dismissed"} state
+ * @property {DeferredWrite} [write] The write, if it waits or is refused.
  */
 
 /**
  * @param {any} found
  * @returns {DeferredWrite}
  */
-export function deferredWriteOf({ ticket, node, reason, detail, user, deferred_ms: deferredMs, if: conditions, then: steps }) {
-  return { ticket, node, reason, detail, user, deferredMs, conditions, steps };
+export function deferredWriteOf(found) {
+  const { ticket, node, reason, detail, user, deferred_ms: deferredMs, if: conditions, then: steps, failed } = found;
+  const { else: otherwise = [], else_ran: otherwiseRan = false } = found;
+  return { ticket, node, reason, detail, user, deferredMs, conditions, steps, otherwise, otherwiseRan, failed };
 }

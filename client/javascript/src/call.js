@@ -17,6 +17,8 @@ const LONGEST_ATTEMPT = 60_000;
 const SHORTEST_ATTEMPT = 500;
 /** The time in which a node must stamp a small write. Each kB adds a millisecond. */
 const STAMP_WINDOW = 1000;
+/** The time in which a call looks for a node with a quorum. An outage of a site lasts longer than any timeout. */
+const QUORUM_PATIENCE = 1500;
 /** The results of running a write on the data. A strong namespace gives them to every copy of a numbered write. */
 const VERDICTS = ["compare_failed", "wrong_type", "aborted", "lease_not_found", "lease_exists"];
 
@@ -89,6 +91,7 @@ export class Call {
 
   async #retry() {
     const { addresses } = this.#transport;
+    const began = performance.now();
     for (let round = 0; ; round++) {
       const { answer, error } = await this.#attempt();
       if (!error) return this.#succeed(answer);
@@ -96,7 +99,9 @@ export class Call {
       this.#learnFrom(error, answer);
       const retryAfter = answer?.status === 429 ? 1000 * Number(answer.headers.get("retry-after")) : 0;
       const delay = retryAfter || (round < addresses.urls.length ? 0 : backoff(round));
-      if (!this.#mayRetry(error) || delay >= this.#timeLeft) throw this.#fail(error);
+      const hasAskedAll = round + 1 >= addresses.urls.length && performance.now() + delay > began + QUORUM_PATIENCE;
+      const isCutOff = hasAskedAll && this.#refusal?.error.code === "no_quorum" && !this.#mayHaveRun;
+      if (isCutOff || !this.#mayRetry(error) || delay >= this.#timeLeft) throw this.#fail(error);
 
       if (delay) await pause(delay, this.#request.signal);
       if (this.#timeLeft <= 0) throw this.#fail(error);

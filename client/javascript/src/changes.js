@@ -1,7 +1,7 @@
 // The server-sent events of a watch, through any number of connections.
 
 import { Entry } from "./encoding.js";
-import { isPassing, problem, timedOut } from "./error.js";
+import { DuetError, isPassing, problem, timedOut } from "./error.js";
 import { EXPIRED, onAbort, pause, until } from "./waiting.js";
 
 /** @import { Request, Transport } from "./transport.js" */
@@ -12,6 +12,7 @@ import { EXPIRED, onAbort, pause, until } from "./waiting.js";
  * @property {WatchEvent[]} events
  * @property {string} id
  * @property {boolean} confirms Whether the node is known to get changes. Even a node that is cut off begins a stream with an empty group.
+ * @property {number} age The age of the node's copy. It is 0 unless the node is cut off.
  */
 
 /** A node sends something at least every 30 seconds. */
@@ -75,7 +76,8 @@ export class Changes {
         try {
           yield* this.#connect();
         } catch (error) {
-          if (!isPassing(error) || performance.now() + RECONNECT_PAUSE >= this.#deadline) throw error;
+          const isCutOff = this.#deadline < Infinity && error instanceof DuetError && error.code === "no_quorum";
+          if (isCutOff || !isPassing(error) || performance.now() + RECONNECT_PAUSE >= this.#deadline) throw error;
         }
         await pause(RECONNECT_PAUSE, this.#closed.signal);
       }
@@ -101,7 +103,7 @@ export class Changes {
       /** @type {WatchEvent[]} */
       const events = [];
       let isFirst = true;
-      for await (const { event: kind, data, session, id } of messages(() => this.#read(reader))) {
+      for await (const { event: kind, data, session, id, age = "0" } of messages(() => this.#read(reader))) {
         if (kind === "problem") {
           const error = problem(500, data);
           // The next request logs in again, if it can.
@@ -113,7 +115,7 @@ export class Changes {
         if (session) this.#request.session?.watched(this, session);
         if (id) {
           this.#cursor = id;
-          yield { confirms: events.length > 0 || !isFirst, events: events.splice(0), id };
+          yield { confirms: events.length > 0 || !isFirst, events: events.splice(0), id, age: age === "unknown" ? Infinity : Number(age) };
           isFirst = false;
         }
       }

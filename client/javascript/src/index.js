@@ -13,6 +13,7 @@ export { Watch } from "./watch.js";
 /** @typedef {import("./batch.js").BatchResult} BatchResult */
 /** @typedef {import("./batch.js").Condition} Condition */
 /** @typedef {import("./batch.js").DeferredWrite} DeferredWrite */
+/** @typedef {import("./batch.js").Fate} Fate */
 /** @typedef {import("./batch.js").Step} Step */
 /** @typedef {import("./client.js").Mode} Mode */
 /** @typedef {import("./encoding.js").Conflict} Conflict */

@@ -7,10 +7,10 @@ import { Waiters } from "./waiting.js";
 /** @import { Data, Entry } from "./encoding.js" */
 /** @import { WaitOptions } from "./options.js" */
 
-/** A local copy of the plain keys below a prefix, which a watch keeps current. Reading it needs no request. */
+/** A local copy of the keys below a prefix, which a watch keeps current. Reading it needs no request. */
 export class Mirror {
   #changes;
-  /** @type {Map<string, Entry>} */
+  /** @type {Map<string, Entry>} The entries by `placeOf`. */
   #entries = new Map();
   /** @type {Map<string, Entry> | null} While all keys are read, the copy that will replace the present one. */
   #incomplete = new Map();
@@ -52,7 +52,7 @@ export class Mirror {
   }
 
   get size() {
-    return this.#entries.size;
+    return this.#entries.values().filter(isWhole).reduce((count) => count + 1, 0);
   }
 
   /** @param {Data} key The whole key, with the prefix. */
@@ -71,8 +71,22 @@ export class Mirror {
 
   /** Returns the entries of this moment, in the order of their keys. */
   values() {
-    const pairs = [...this.#entries].sort(([one], [other]) => (one < other ? -1 : 1));
-    return pairs.map(([, entry]) => entry);
+    return this.#sorted(isWhole);
+  }
+
+  /**
+   * Returns the members of a set or the fields of a map, in the order of their names.
+   * @param {Data} key
+   */
+  elements(key) {
+    const wanted = toByteString(check.key(key));
+    return this.#sorted((entry) => !isWhole(entry) && toByteString(entry.key) === wanted);
+  }
+
+  /** @param {(entry: Entry) => boolean} isWanted */
+  #sorted(isWanted) {
+    const pairs = [...this.#entries].filter(([, entry]) => isWanted(entry));
+    return pairs.sort(([one], [other]) => (one < other ? -1 : 1)).map(([, entry]) => entry);
   }
 
   /** @returns {[Data, Entry][]} */
@@ -124,7 +138,7 @@ export class Mirror {
    * Applies a group without a pause, so that no reader sees a part of a transaction.
    * @param {Group} group
    */
-  #apply({ events, confirms }) {
+  #apply({ events, confirms, age }) {
     const before = this.#applied;
     for (const { kind, entry } of events) {
       const entries = this.#incomplete ?? this.#entries;
@@ -133,17 +147,32 @@ export class Mirror {
       } else if (kind === "complete") {
         this.#entries = entries;
         this.#incomplete = null;
-      } else if (!entry || entry.type || kind === "cleared") {
+      } else if (!entry) {
         continue;
+      } else if (kind === "cleared") {
+        const key = toByteString(entry.key);
+        for (const [place, old] of entries) if (old.type && toByteString(old.key) === key) entries.delete(place);
       } else if (kind === "delete") {
-        if (!entries.delete(toByteString(entry.key))) continue;
+        if (!entries.delete(placeOf(entry))) continue;
       } else {
-        entries.set(toByteString(entry.key), entry);
+        entries.set(placeOf(entry), entry);
       }
       if (!this.#incomplete) this.#applied++;
     }
 
-    if (confirms && !this.#incomplete) this.#confirmedAt = performance.now();
+    if (confirms && !this.#incomplete) this.#confirmedAt = performance.now() - age;
     if (this.#applied > before) this.#waiters.notifyAll();
   }
 }
+
+/**
+ * Returns whether an entry is a plain value or a counter.
+ * @param {Entry} entry
+ */
+const isWhole = (entry) => entry.type !== "set" && entry.type !== "map";
+
+/**
+ * Returns the key of an entry in the copy. No byte string has the character between a key and a name.
+ * @param {Entry} entry
+ */
+const placeOf = (entry) => toByteString(entry.key) + (isWhole(entry) ? "" : `\u0100${toByteString(entry.name ?? "")}`);

@@ -5,16 +5,16 @@ import { DuetError, ignoring, isPassing, timedOut } from "./error.js";
 import { Lease } from "./lease.js";
 import { Lock } from "./lock.js";
 import { Mirror } from "./mirror.js";
-import { CALL, KEYS, PAGING, PRECONDITIONS, RANGE, READ, READ_ONE, TUNING, WRITE } from "./options.js";
+import { CALL, KEYS, PAGING, PRECONDITIONS, RANGE, READ, TUNING, WRITE } from "./options.js";
 import { Requests } from "./requests.js";
 import { CheckedBatch } from "./steps.js";
 import { EXPIRED, backoff, pause, until } from "./waiting.js";
 import { Watch } from "./watch.js";
 
-/** @import { BatchResult, Condition, DeferredWrite, Step } from "./batch.js" */
+/** @import { BatchResult, Condition, DeferredWrite, Fate, Step } from "./batch.js" */
 /** @import { Conflict, Data, Entry } from "./encoding.js" */
 /** @import { LockOptions } from "./lock.js" */
-/** @import { CallOptions, Keys, Paging, Preconditions, Range, Read, ReadOne, Tuning, Write } from "./options.js" */
+/** @import { CallOptions, Keys, Paging, Preconditions, Range, Read, Tuning, Write } from "./options.js" */
 /** @import { Arguments } from "./requests.js" */
 
 /** The time between two requests for new conflicts, in milliseconds. */
@@ -32,7 +32,9 @@ const PUT = { ...CALL, ...PRECONDITIONS, ttl: check.time("keep", "never"), lease
  * @property {Data} [after] Begins after this key, in the direction of the list.
  * @property {boolean} [folders] Joins the keys with a further `/` after the prefix into entries of the type `folder`.
  */
-const LISTING = { keysOnly: check.flag, reverse: check.flag, after: check.key, folders: check.flag };
+/** The time for which one request waits for news. */
+const LONGEST_WAIT = 10_000;
+const LISTING = { typed: check.flag, keysOnly: check.flag, reverse: check.flag, after: check.key, folders: check.flag };
 
 const checkEntry = check.that("an Entry", (given) => typeof given.version === "string" && given.value instanceof Uint8Array);
 const checkTicket = check.matching("a node and a number, such as 3-17", /^\d+-\d+$/);
@@ -88,11 +90,11 @@ export class Namespace {
   /**
    * Reads a key. If it still has the version of `known`, its value is not transferred again.
    * @param {Data} key
-   * @param {ReadOne & { known?: Entry | null }} options
+   * @param {Read & { known?: Entry | null }} options
    * @returns {Promise<Entry | null>}
    */
   async get(key, options = {}) {
-    const { known, ...args } = keyed(key, options, { ...READ_ONE, known: checkEntry });
+    const { known, ...args } = keyed(key, options, { ...READ, known: checkEntry });
     // All keys of a transaction have the same version.
     if (!known || toByteString(known.key) !== toByteString(args.key)) return this.#entry("keys/", args);
 
@@ -110,7 +112,7 @@ export class Namespace {
   /**
    * Reads a JSON value. An absent key is `null`.
    * @param {Data} key
-   * @param {ReadOne} options
+   * @param {Read} options
    * @returns {Promise<any>}
    */
   async getJson(key, options = {}) {
@@ -213,19 +215,19 @@ export class Namespace {
   }
 
   /**
-   * Lists plain keys in order.
-   * @param {Range & Read & Paging & Listing} options
+   * Lists keys in order. Unless `typed` is false, each counter, set and map is listed with its first element.
+   * @param {Range & Read & Paging & Listing & { typed?: boolean }} options
    */
   scan(options = {}) {
-    return this.#requests.list("keys", check.options(options, { ...RANGE, ...READ, ...PAGING, ...LISTING }));
+    return this.#requests.list("keys", { typed: true, ...check.options(options, { ...RANGE, ...READ, ...PAGING, ...LISTING }) });
   }
 
   /**
-   * Counts plain keys, without transferring them.
-   * @param {Range & Read} options
+   * Counts keys, without transferring them. Unless `typed` is false, counters, sets and maps count, too.
+   * @param {Range & Read & { typed?: boolean }} options
    */
   async count(options = {}) {
-    const args = check.options(options, { ...RANGE, ...READ });
+    const args = { typed: true, ...check.options(options, { ...RANGE, ...READ, typed: check.flag }) };
     const deadline = this.#requests.transport.deadline(args);
     let count = 0;
     let cursor = null;
@@ -295,10 +297,10 @@ export class Namespace {
   /**
    * Reads a counter. An absent one is `null`.
    * @param {Data} key
-   * @param {ReadOne} options
+   * @param {Read} options
    */
   async counter(key, options = {}) {
-    const found = await this.#entry("counters/", keyed(key, options, READ_ONE));
+    const found = await this.#entry("counters/", keyed(key, options, READ));
     return found && BigInt(found.text);
   }
 
@@ -338,10 +340,10 @@ export class Namespace {
   /**
    * @param {Data} key
    * @param {Data} member
-   * @param {ReadOne} options
+   * @param {Read} options
    */
   async hasMember(key, member, options = {}) {
-    const args = { ...keyed(key, options, READ_ONE), member: check.key(member, "the member") };
+    const args = { ...keyed(key, options, READ), member: check.key(member, "the member") };
     return (await this.#entry("sets/", args)) !== null;
   }
 
@@ -377,10 +379,10 @@ export class Namespace {
   /**
    * @param {Data} key
    * @param {Data} field
-   * @param {ReadOne} options
+   * @param {Read} options
    */
   async field(key, field, options = {}) {
-    return this.#entry("maps/", { ...keyed(key, options, READ_ONE), field: check.key(field, "the field") });
+    return this.#entry("maps/", { ...keyed(key, options, READ), field: check.key(field, "the field") });
   }
 
   /**
@@ -435,14 +437,16 @@ export class Namespace {
 
   /**
    * Runs steps atomically if the conditions hold. Without a quorum, one node stores them instead, if the namespace allows it.
-   * If the steps would be deferred, but a condition fails on the data of that node, it throws `compare_failed`.
+   * The steps `otherwise` run instead if a condition fails, or if the deferred steps are refused. Without them, a condition that
+   * fails on the data of a cut-off node throws `compare_failed`.
    * @param {Step[]} steps
-   * @param {CallOptions & { conditions?: Condition[] }} options
+   * @param {CallOptions & { conditions?: Condition[], otherwise?: Step[] }} options
    * @returns {Promise<BatchResult | Deferred>}
    */
   async runOrDefer(steps, options = {}) {
-    const { conditions = [], ...call } = check.options(options, { ...CALL, conditions: check.that("an array", Array.isArray) });
-    const batch = new CheckedBatch(this.#requests.session, conditions, steps, []);
+    const list = check.that("an array", Array.isArray);
+    const { conditions = [], otherwise = [], ...call } = check.options(options, { ...CALL, conditions: list, otherwise: list });
+    const batch = new CheckedBatch(this.#requests.session, conditions, steps, otherwise);
     const answer = await this.#requests.batch(batch, { ...call, defer: true });
     return "deferred" in answer ? new Deferred(answer.deferred) : batchResult(answer);
   }
@@ -475,6 +479,52 @@ export class Namespace {
    */
   async deferredWrite(ticket, options = {}) {
     return this.#document(ticketRoute(ticket), check.options(options, CALL)).then(deferredWriteOf, ignoring("not_found"));
+  }
+
+  /**
+   * Returns what has become of a ticket. While its write waits, so does this call, for up to the time `wait`.
+   * @param {string} ticket
+   * @param {CallOptions & { wait?: number }} options
+   * @returns {Promise<Fate>}
+   */
+  async fate(ticket, options = {}) {
+    const { wait = 0, ...call } = check.options(options, { ...CALL, wait: check.wait });
+    const until = performance.now() + wait;
+    for (;;) {
+      const { state, write } = await this.#awaitNews(ticketRoute(ticket, "tickets"), call, until - performance.now());
+      if (state !== "waiting" || performance.now() >= until) return { state, write: write && deferredWriteOf(write) };
+    }
+  }
+
+  /**
+   * Follows the refused writes: first those that are listed, and then each new one. It outlasts outages, and ends with the signal.
+   * @param {CallOptions} options
+   * @returns {AsyncGenerator<DeferredWrite, never>}
+   */
+  async *refusals(options = {}) {
+    const call = check.options(options, CALL);
+    let since = null;
+    for (;;) {
+      /** @type {{ writes: unknown[], since: string } | undefined} */
+      const page = await this.#awaitNews("refusals", { ...call, since }, Infinity).catch((error) => {
+        if (!isPassing(error)) throw error;
+      });
+      since = page?.since || since;
+      yield* page?.writes.map(deferredWriteOf) ?? [];
+    }
+  }
+
+  /**
+   * Sends a request that the node may hold.
+   * @param {string} route
+   * @param {CallOptions & { since?: string | null }} args
+   * @param {number} wait
+   */
+  #awaitNews(route, args, wait) {
+    const held = Math.ceil(Math.max(1, Math.min(wait, LONGEST_WAIT)));
+    // An attempt gets a third of the timeout.
+    const timeout = 3 * held + (args.timeout ?? this.#requests.transport.timeout);
+    return this.#document(route, { ...args, timeout, wait: `${held}ms` });
   }
 
   /**
@@ -559,26 +609,30 @@ export class Namespace {
   /**
    * Begins a watch, which has every change after this call. `after` is the cursor of an earlier watch.
    * The timeout applies to the beginning. Later, the signal closes the watch.
-   * @param {Keys & CallOptions & { present?: boolean, previous?: boolean, after?: string }} options
+   * @param {Keys & CallOptions & { present?: boolean, previous?: boolean, after?: string, local?: boolean, deferred?: boolean }} options
    */
   async watch(options = {}) {
-    const checks = { ...KEYS, ...CALL, present: check.flag, previous: check.flag, after: check.string };
+    const checks = { ...KEYS, ...CALL, present: check.flag, previous: check.flag, after: check.string, local: check.flag, deferred: check.flag };
     const { after, ...args } = check.options(options, checks);
     const changes = this.#requests.changes(args, after);
     return new Watch(changes, await changes.nextBefore(this.#requests.transport.deadline(args)), after);
   }
 
   /**
-   * Returns a local copy of the plain keys below a prefix, such as feature flags. It stays current until `close` or the signal.
+   * Returns a local copy of the keys below a prefix, such as feature flags. It stays current until `close` or the signal.
+   * Without a quorum, it begins with the copy of a node. With `deferred`, it also shows the writes that wait there.
    * @param {Data} prefix
-   * @param {CallOptions} options
+   * @param {CallOptions & { deferred?: boolean }} options
    */
   async mirror(prefix, options = {}) {
     const { freshness = "default" } = this.#requests.tuning;
     if (freshness !== "default") throw new TypeError("a mirror cannot keep a freshness; check its age instead");
 
-    const args = { ...check.options(options, CALL), prefix: check.key(prefix, "the prefix"), present: true };
-    return Mirror.start(this.#requests.changes(args), this.#requests.transport.deadline(args));
+    const args = { ...check.options(options, { ...CALL, deferred: check.flag }), prefix: check.key(prefix, "the prefix"), present: true };
+    const deadline = this.#requests.transport.deadline(args);
+    // A program that starts at a cut-off site needs its settings all the more.
+    const mirror = await Mirror.start(this.#requests.changes(args), deadline).catch(ignoring("no_quorum"));
+    return mirror ?? Mirror.start(this.#requests.changes({ ...args, local: true }), deadline);
   }
 
   /**
@@ -657,7 +711,7 @@ function keyed(key, options, checks) {
 }
 
 /** @param {string} ticket */
-const ticketRoute = (ticket) => `deferred/${checkTicket(ticket, "the ticket")}`;
+const ticketRoute = (ticket, folder = "deferred") => `${folder}/${checkTicket(ticket, "the ticket")}`;
 
 /**
  * Returns decoded JSON, unless writing it back could change a number that the caller never touched.

@@ -18,11 +18,11 @@ export const WAIT = { timeout: check.wait, signal: check.signal };
 /** @typedef {{ freshness?: Freshness, copies?: number }} Tuning */
 export const TUNING = { freshness: check.time("default", "quorum", "if-possible"), copies: check.count };
 
-/** @typedef {CallOptions & { revision?: bigint, local?: boolean, freshness?: Freshness }} Read */
-export const READ = { ...CALL, revision: check.integer, local: check.flag, freshness: TUNING.freshness };
-
-/** @typedef {Read & { deferred?: boolean }} ReadOne `deferred` reads the copy of one node, with the writes that wait there. */
-export const READ_ONE = { ...READ, deferred: check.flag };
+/**
+ * @typedef {CallOptions & { revision?: bigint, local?: boolean, freshness?: Freshness, deferred?: boolean }} Read
+ * `deferred` reads the copy of one node, with the writes that wait there.
+ */
+export const READ = { ...CALL, revision: check.integer, local: check.flag, freshness: TUNING.freshness, deferred: check.flag };
 
 /** @typedef {{ prefix?: Data, from?: Data, to?: Data }} Range */
 export const RANGE = { prefix: check.key, from: check.key, to: check.key };

@@ -215,6 +215,22 @@ export type DeferredWrite = {
      */
     conditions: Record<string, any>[];
     steps: Record<string, any>[];
+    otherwise: Record<string, any>[];
+    /**
+     * Whether the steps `otherwise` have run in place of the refused ones.
+     */
+    otherwiseRan: boolean;
+    /**
+     * The condition that does not hold, or the step that would replace an unseen value.
+     */
+    failed?: Record<string, any>;
+};
+export type Fate = {
+    state: "waiting" | "booked" | "refused" | "dismissed";
+    /**
+     * The write, if it waits or is refused.
+     */
+    write?: DeferredWrite;
 };
 /**
  * @typedef {object} DeferredWrite A write that waits or was refused.
@@ -226,9 +242,17 @@ export type DeferredWrite = {
  * @property {number} deferredMs The time at which it was deferred, in milliseconds since 1970.
  * @property {Record<string, any>[]} conditions As in the JSON of the HTTP API.
  * @property {Record<string, any>[]} steps
+ * @property {Record<string, any>[]} otherwise
+ * @property {boolean} otherwiseRan Whether the steps `otherwise` have run in place of the refused ones.
+ * @property {Record<string, any>} [failed] The condition that does not hold, or the step that would replace an unseen value.
+ */
+/**
+ * @typedef {object} Fate What has become of a ticket.
+ * @property {"waiting" | "booked" | "refused" | "dismissed"} state
+ * @property {DeferredWrite} [write] The write, if it waits or is refused.
  */
 /**
  * @param {any} found
  * @returns {DeferredWrite}
  */
-export declare function deferredWriteOf({ ticket, node, reason, detail, user, deferred_ms: deferredMs, if: conditions, then: steps }: any): DeferredWrite;
+export declare function deferredWriteOf(found: any): DeferredWrite;

@@ -7,6 +7,10 @@ export type Group = {
      * Whether the node is known to get changes. Even a node that is cut off begins a stream with an empty group.
      */
     confirms: boolean;
+    /**
+     * The age of the node's copy. It is 0 unless the node is cut off.
+     */
+    age: number;
 };
 /** The groups of events for a watch, a mirror or a lock. Only the request's signal, `close` or a final error ends them. */
 export declare class Changes {

@@ -10,6 +10,7 @@ export { Watch } from "./watch.js";
 export type BatchResult = import("./batch.js").BatchResult;
 export type Condition = import("./batch.js").Condition;
 export type DeferredWrite = import("./batch.js").DeferredWrite;
+export type Fate = import("./batch.js").Fate;
 export type Step = import("./batch.js").Step;
 export type Mode = import("./client.js").Mode;
 export type Conflict = import("./encoding.js").Conflict;
@@ -21,6 +22,7 @@ export type WatchEvent = import("./watch.js").WatchEvent;
 /** @typedef {import("./batch.js").BatchResult} BatchResult */
 /** @typedef {import("./batch.js").Condition} Condition */
 /** @typedef {import("./batch.js").DeferredWrite} DeferredWrite */
+/** @typedef {import("./batch.js").Fate} Fate */
 /** @typedef {import("./batch.js").Step} Step */
 /** @typedef {import("./client.js").Mode} Mode */
 /** @typedef {import("./encoding.js").Conflict} Conflict */

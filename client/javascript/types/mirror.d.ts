@@ -4,7 +4,7 @@ import type { WaitOptions } from "./options.js";
 /** @import { Changes, Group } from "./changes.js" */
 /** @import { Data, Entry } from "./encoding.js" */
 /** @import { WaitOptions } from "./options.js" */
-/** A local copy of the plain keys below a prefix, which a watch keeps current. Reading it needs no request. */
+/** A local copy of the keys below a prefix, which a watch keeps current. Reading it needs no request. */
 export declare class Mirror {
     #private;
     /** @param {Changes} changes */
@@ -27,6 +27,11 @@ export declare class Mirror {
     keys(): Data[];
     /** Returns the entries of this moment, in the order of their keys. */
     values(): Entry[];
+    /**
+     * Returns the members of a set or the fields of a map, in the order of their names.
+     * @param {Data} key
+     */
+    elements(key: Data): Entry[];
     /** @returns {[Data, Entry][]} */
     entries(): [Data, Entry][];
     /** @returns {IterableIterator<[Data, Entry]>} */

@@ -4,10 +4,10 @@ import { Lock } from "./lock.js";
 import { Mirror } from "./mirror.js";
 import { Requests } from "./requests.js";
 import { Watch } from "./watch.js";
-import type { BatchResult, Condition, DeferredWrite, Step } from "./batch.js";
+import type { BatchResult, Condition, DeferredWrite, Fate, Step } from "./batch.js";
 import type { Conflict, Data, Entry } from "./encoding.js";
 import type { LockOptions } from "./lock.js";
-import type { CallOptions, Keys, Paging, Preconditions, Range, Read, ReadOne, Tuning, Write } from "./options.js";
+import type { CallOptions, Keys, Paging, Preconditions, Range, Read, Tuning, Write } from "./options.js";
 export type Put = CallOptions & Preconditions & {
     ttl?: number | "keep";
     lease?: Lease | string;
@@ -55,19 +55,19 @@ export declare class Namespace {
     /**
      * Reads a key. If it still has the version of `known`, its value is not transferred again.
      * @param {Data} key
-     * @param {ReadOne & { known?: Entry | null }} options
+     * @param {Read & { known?: Entry | null }} options
      * @returns {Promise<Entry | null>}
      */
-    get(key: Data, options?: ReadOne & {
+    get(key: Data, options?: Read & {
         known?: Entry | null;
     }): Promise<Entry | null>;
     /**
      * Reads a JSON value. An absent key is `null`.
      * @param {Data} key
-     * @param {ReadOne} options
+     * @param {Read} options
      * @returns {Promise<any>}
      */
-    getJson(key: Data, options?: ReadOne): Promise<any>;
+    getJson(key: Data, options?: Read): Promise<any>;
     /**
      * Writes a value, and returns its version. If a condition fails, it throws `compare_failed`.
      * @param {Data} key
@@ -117,15 +117,19 @@ export declare class Namespace {
      */
     expire(key: Data, ttl: number | "never", options?: CallOptions): Promise<boolean>;
     /**
-     * Lists plain keys in order.
-     * @param {Range & Read & Paging & Listing} options
+     * Lists keys in order. Unless `typed` is false, each counter, set and map is listed with its first element.
+     * @param {Range & Read & Paging & Listing & { typed?: boolean }} options
      */
-    scan(options?: Range & Read & Paging & Listing): AsyncGenerator<Entry, boolean, any>;
+    scan(options?: Range & Read & Paging & Listing & {
+        typed?: boolean;
+    }): AsyncGenerator<Entry, boolean, any>;
     /**
-     * Counts plain keys, without transferring them.
-     * @param {Range & Read} options
+     * Counts keys, without transferring them. Unless `typed` is false, counters, sets and maps count, too.
+     * @param {Range & Read & { typed?: boolean }} options
      */
-    count(options?: Range & Read): Promise<number>;
+    count(options?: Range & Read & {
+        typed?: boolean;
+    }): Promise<number>;
     /**
      * Lists counters, members and fields in order.
      * @param {Keys & Read & Paging & { keysOnly?: boolean }} options
@@ -168,9 +172,9 @@ export declare class Namespace {
     /**
      * Reads a counter. An absent one is `null`.
      * @param {Data} key
-     * @param {ReadOne} options
+     * @param {Read} options
      */
-    counter(key: Data, options?: ReadOne): Promise<bigint | null>;
+    counter(key: Data, options?: Read): Promise<bigint | null>;
     /**
      * @param {Data} key
      * @param {number | bigint} number
@@ -196,9 +200,9 @@ export declare class Namespace {
     /**
      * @param {Data} key
      * @param {Data} member
-     * @param {ReadOne} options
+     * @param {Read} options
      */
-    hasMember(key: Data, member: Data, options?: ReadOne): Promise<boolean>;
+    hasMember(key: Data, member: Data, options?: Read): Promise<boolean>;
     /**
      * @param {Data} key
      * @param {Read & Paging} options
@@ -221,9 +225,9 @@ export declare class Namespace {
     /**
      * @param {Data} key
      * @param {Data} field
-     * @param {ReadOne} options
+     * @param {Read} options
      */
-    field(key: Data, field: Data, options?: ReadOne): Promise<Entry | null>;
+    field(key: Data, field: Data, options?: Read): Promise<Entry | null>;
     /**
      * Removes a field, and returns whether the map had it.
      * @param {Data} key
@@ -259,13 +263,15 @@ export declare class Namespace {
     transaction(conditions: Condition[], then: Step[], otherwise?: Step[], options?: CallOptions): Promise<BatchResult>;
     /**
      * Runs steps atomically if the conditions hold. Without a quorum, one node stores them instead, if the namespace allows it.
-     * If the steps would be deferred, but a condition fails on the data of that node, it throws `compare_failed`.
+     * The steps `otherwise` run instead if a condition fails, or if the deferred steps are refused. Without them, a condition that
+     * fails on the data of a cut-off node throws `compare_failed`.
      * @param {Step[]} steps
-     * @param {CallOptions & { conditions?: Condition[] }} options
+     * @param {CallOptions & { conditions?: Condition[], otherwise?: Step[] }} options
      * @returns {Promise<BatchResult | Deferred>}
      */
     runOrDefer(steps: Step[], options?: CallOptions & {
         conditions?: Condition[];
+        otherwise?: Step[];
     }): Promise<BatchResult | Deferred>;
     /**
      * Lists the writes that wait or were refused, on all nodes. The writes of the `silent` nodes are missing.
@@ -284,6 +290,21 @@ export declare class Namespace {
      * @param {CallOptions} options
      */
     deferredWrite(ticket: string, options?: CallOptions): Promise<DeferredWrite | null>;
+    /**
+     * Returns what has become of a ticket. While its write waits, so does this call, for up to the time `wait`.
+     * @param {string} ticket
+     * @param {CallOptions & { wait?: number }} options
+     * @returns {Promise<Fate>}
+     */
+    fate(ticket: string, options?: CallOptions & {
+        wait?: number;
+    }): Promise<Fate>;
+    /**
+     * Follows the refused writes: first those that are listed, and then each new one. It outlasts outages, and ends with the signal.
+     * @param {CallOptions} options
+     * @returns {AsyncGenerator<DeferredWrite, never>}
+     */
+    refusals(options?: CallOptions): AsyncGenerator<DeferredWrite, never>;
     /**
      * Runs a refused write on the present values, and dismisses it. If a condition fails, it throws `compare_failed`.
      * @param {string} ticket
@@ -327,19 +348,24 @@ export declare class Namespace {
     /**
      * Begins a watch, which has every change after this call. `after` is the cursor of an earlier watch.
      * The timeout applies to the beginning. Later, the signal closes the watch.
-     * @param {Keys & CallOptions & { present?: boolean, previous?: boolean, after?: string }} options
+     * @param {Keys & CallOptions & { present?: boolean, previous?: boolean, after?: string, local?: boolean, deferred?: boolean }} options
      */
     watch(options?: Keys & CallOptions & {
         present?: boolean;
         previous?: boolean;
         after?: string;
+        local?: boolean;
+        deferred?: boolean;
     }): Promise<Watch>;
     /**
-     * Returns a local copy of the plain keys below a prefix, such as feature flags. It stays current until `close` or the signal.
+     * Returns a local copy of the keys below a prefix, such as feature flags. It stays current until `close` or the signal.
+     * Without a quorum, it begins with the copy of a node. With `deferred`, it also shows the writes that wait there.
      * @param {Data} prefix
-     * @param {CallOptions} options
+     * @param {CallOptions & { deferred?: boolean }} options
      */
-    mirror(prefix: Data, options?: CallOptions): Promise<Mirror>;
+    mirror(prefix: Data, options?: CallOptions & {
+        deferred?: boolean;
+    }): Promise<Mirror>;
     /**
      * Creates a lease that is renewed until it is revoked. It needs a strong namespace.
      * @param {number} ttl

@@ -44,20 +44,13 @@ export type Read = CallOptions & {
     revision?: bigint;
     local?: boolean;
     freshness?: Freshness;
-};
-/** @typedef {CallOptions & { revision?: bigint, local?: boolean, freshness?: Freshness }} Read */
-export declare const READ: {
-    timeout: check.Check<number>;
-    signal: check.Check<AbortSignal>;
-    revision: check.Check<string>;
-    local: check.Check<boolean>;
-    freshness: check.Check<string | undefined>;
-};
-export type ReadOne = Read & {
     deferred?: boolean;
 };
-/** @typedef {Read & { deferred?: boolean }} ReadOne `deferred` reads the copy of one node, with the writes that wait there. */
-export declare const READ_ONE: {
+/**
+ * @typedef {CallOptions & { revision?: bigint, local?: boolean, freshness?: Freshness, deferred?: boolean }} Read
+ * `deferred` reads the copy of one node, with the writes that wait there.
+ */
+export declare const READ: {
     timeout: check.Check<number>;
     signal: check.Check<AbortSignal>;
     revision: check.Check<string>;

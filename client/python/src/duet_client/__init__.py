@@ -7,7 +7,7 @@
 from . import aio, step, when
 from ._arguments import Data
 from ._blocking import Client, Lease, Lock, Mirror, Namespace, Watch
-from ._deferred import Deferred, DeferredWrite, DeferredWrites
+from ._deferred import Deferred, DeferredWrite, DeferredWrites, Fate
 from ._errors import CompareFailed, DuetError, ForkError, InvalidArgument, OutcomeUnknown
 from ._keys import DELETE, Delete
 from ._tuning import Freshness
@@ -41,6 +41,7 @@ __all__ = [
     "DuetError",
     "Entry",
     "Event",
+    "Fate",
     "ForkError",
     "Freshness",
     "Holder",

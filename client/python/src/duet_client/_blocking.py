@@ -139,6 +139,8 @@ class Namespace(NamespaceBase[httpx.Client]):
     run_or_defer = _on_data(_deferred.run_or_defer)
     deferred_writes = _on_data(_deferred.deferred_writes)
     deferred_write = _on_data(_deferred.deferred_write)
+    fate = _on_data(_deferred.fate)
+    refusals = _in_pages(_deferred.refusals)
     run_again = _on_data(_deferred.run_again)
     dismiss_deferred = _on_data(_deferred.dismiss_deferred)
 
@@ -153,9 +155,12 @@ class Namespace(NamespaceBase[httpx.Client]):
             raise
         return watch
 
-    def mirror(self, prefix: Data) -> Mirror:
-        """Returns a complete local copy of the plain keys with a prefix. A watch keeps it current until it is closed."""
-        mirror = Mirror(self._target, prefix, self._pools, functools.partial(start_thread, self._pools))
+    def mirror(self, prefix: Data, *, deferred: bool = False) -> Mirror:
+        """Returns a complete local copy of the keys with a prefix. A watch keeps it current until it is closed.
+
+        Without a quorum, it begins with the copy of a node. With `deferred`, it also shows the writes that wait there.
+        """
+        mirror = Mirror(self._target, prefix, deferred, self._pools, functools.partial(start_thread, self._pools))
         Runner(self._pools).run(mirror._open())
         return mirror
 

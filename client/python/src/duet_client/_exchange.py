@@ -25,6 +25,8 @@ SILENCE = 25.0
 _LOGIN = "/v1/login"
 _UNSENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError)
 _LARGE_BODY = 65_536
+_QUORUM_PATIENCE = 1.5
+"""The time in which a call looks for a node with a quorum. An outage of a site lasts longer than any timeout."""
 
 
 @dataclass(frozen=True)
@@ -83,6 +85,7 @@ class Call:
         """Returns a successful response, or raises the error for the caller."""
         reported: DuetError | None = None
         rounds = 0
+        began = time.monotonic()
         while True:
             is_hurried = time_until(self._deadline) < self._patience
             try:
@@ -105,7 +108,9 @@ class Call:
             self._may_have_run |= error.kind == "unknown" and self._request.repeat != "always"
 
             delay = self._delay(attempt.response, rounds)
-            if not (error.is_passing and self._may_repeat(error) and self._has_time(attempt, delay)):
+            has_asked_all = rounds + 1 >= len(self._nodes.addresses) and time.monotonic() + delay > began + _QUORUM_PATIENCE
+            is_cut_off = has_asked_all and reported is not None and reported.code == "no_quorum" and not self._may_have_run
+            if is_cut_off or not (error.is_passing and self._may_repeat(error) and self._has_time(attempt, delay)):
                 self._give_up(error)
                 raise self._final(reported or error)
 

@@ -28,6 +28,8 @@ class Group:
     cursor: str
     confirms: bool
     """Whether the node is known to get changes. Even a node that is cut off begins a stream with an empty group."""
+    age: float
+    """The age of the node's copy. It is 0 unless the node is cut off."""
 
 
 class Feed:
@@ -99,7 +101,9 @@ class Feed:
                 self._target.session.watched(self._id, message["session"])
             # The first event of a continued stream can repeat the old cursor in the middle of its group.
             if "id" in message and (kind == "progress" or message["id"] != self._cursor):
-                return Group(events, message["id"], confirms=bool(events) or parser.count - len(parser.messages) > 1)
+                confirms = bool(events) or parser.count - len(parser.messages) > 1
+                age = message.get("age", "0")
+                return Group(events, message["id"], confirms, int(age) / 1000 if age.isdigit() else math.inf)
 
 
 class _Parser:

@@ -16,13 +16,13 @@ _PAGE_SIZE = 1000
 
 
 def scan(target: Target, **options: Unpack[Scan]) -> Pages[Entry]:
-    """Lists plain keys in order."""
-    return _pages(target, "keys", target.tuning.for_read(parameters(options, Scan)), from_row)
+    """Lists keys in order."""
+    return _pages(target, "keys", target.tuning.for_read({"typed": True, **parameters(options, Scan)}), from_row)
 
 
 def count(target: Target, prefix: Data | None = None, **options: Unpack[Count]) -> Operation[int]:
-    """Counts plain keys, without fetching them."""
-    query = parameters(options, Count, prefix=prefix)
+    """Counts keys, without fetching them."""
+    query = {"typed": True, **parameters(options, Count, prefix=prefix)}
     target = target.with_deadline()
     total = 0
     while True:

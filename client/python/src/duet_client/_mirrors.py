@@ -1,4 +1,4 @@
-"""A local copy of the plain keys below a prefix.
+"""A local copy of the keys below a prefix.
 
 One follower in the background changes the copy, and readers take no mutex. Each group of changes becomes visible in one
 step, so neither a reader nor a forked child sees half of a transaction.
@@ -11,25 +11,28 @@ import time
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from typing import Any
 
-from ._arguments import Data, exclusive, seconds, to_bytes
+from ._arguments import Data, exclusive, flag, seconds, to_bytes
 from ._effects import Operation, Signal, Spawn, Wait
+from ._errors import DuetError
 from ._feed import Feed, Group
 from ._forks import Owner, PerProcess, restarts
 from ._pools import Pools
 from ._target import Target
 from ._values import Entry
 
-_Entries = dict[bytes, Entry | None]
-"""Entries by key. `None` marks a key that is being deleted."""
+_Entries = dict[bytes | tuple[bytes, bytes], Entry | None]
+"""Values and counters by key, and members and fields by key and name. `None` marks an entry that is being deleted."""
 
 
 class MirrorBase(Mapping[Data, Entry]):
     """The part of a mirror that does no input or output."""
 
-    def __init__(self, target: Target, prefix: Data, pools: Pools[Any], start_thread: Callable[[Spawn], None]) -> None:
+    def __init__(
+        self, target: Target, prefix: Data, deferred: bool, pools: Pools[Any], start_thread: Callable[[Spawn], None]
+    ) -> None:
         exclusive(mirror=True, freshness=target.tuning.freshness)
         self._target = target
-        self._query = {"prefix": to_bytes(prefix, "prefix"), "present": True}
+        self._query = {"prefix": to_bytes(prefix, "prefix"), "present": True, "deferred": flag(deferred, "deferred")}
         self._pools = pools
         self._start_thread = start_thread
 
@@ -59,7 +62,7 @@ class MirrorBase(Mapping[Data, Entry]):
 
     def __len__(self) -> int:
         self._keep_following()
-        return sum(entry is not None for entry in self._entries.copy().values())
+        return sum(entry is not None and isinstance(key, bytes) for key, entry in self._entries.copy().items())
 
     def items(self) -> ItemsView[bytes, Entry]:
         return self.snapshot().items()
@@ -70,7 +73,14 @@ class MirrorBase(Mapping[Data, Entry]):
     def snapshot(self) -> dict[bytes, Entry]:
         """Returns the entries of one moment, in the order of their keys."""
         self._keep_following()
-        return {key: entry for key, entry in sorted(self._entries.copy().items()) if entry}
+        return dict(sorted((key, entry) for key, entry in self._entries.copy().items() if entry and isinstance(key, bytes)))
+
+    def elements(self, key: Data) -> dict[bytes, Entry]:
+        """Returns the members of a set or the fields of a map, by their names."""
+        self._keep_following()
+        key = to_bytes(key, "key")
+        entries = self._entries.copy().items()
+        return dict(sorted((name[1], entry) for name, entry in entries if entry and isinstance(name, tuple) and name[0] == key))
 
     @property
     def age(self) -> float:
@@ -138,7 +148,13 @@ class MirrorBase(Mapping[Data, Entry]):
         self._reread = None if self._cursor else {}
         try:
             while True:
-                self._apply((yield from feed.next_group(math.inf if self._changes else first_deadline)))
+                try:
+                    self._apply((yield from feed.next_group(math.inf if self._changes else first_deadline)))
+                except DuetError as error:
+                    if error.code != "no_quorum" or self._query.get("local"):
+                        raise
+                    # A program that starts at a cut-off site needs its settings all the more.
+                    self._query["local"] = True
         except Exception as error:
             if not self._has_ended:
                 self._error = error
@@ -158,8 +174,13 @@ class MirrorBase(Mapping[Data, Entry]):
                 is_complete = False
             elif event.kind == "complete":
                 is_complete = True
-            elif event.entry and event.entry.type is None and event.kind != "cleared":
-                changes[event.entry.key] = None if event.kind == "delete" else event.entry
+            elif event.entry and event.kind == "cleared":
+                known = {**(self._entries if self._reread is None else self._reread), **changes}
+                changes.update({name: None for name, old in known.items() if old and old.type and old.key == event.entry.key})
+            elif found := event.entry:
+                changes[(found.key, found.name) if found.type in ("set", "map") else found.key] = (
+                    None if event.kind == "delete" else found
+                )
 
         entries = self._entries if self._reread is None else self._reread
         entries.update(changes)
@@ -173,7 +194,7 @@ class MirrorBase(Mapping[Data, Entry]):
         self._reread = None
         self._cursor = group.cursor
         if group.confirms:
-            self._confirmed = time.monotonic()
+            self._confirmed = time.monotonic() - group.age
         if changes or is_complete:
             self._changes += 1
             self._announce()

@@ -36,11 +36,12 @@ class Paging(TypedDict, total=False):
     """Another name for `page_size`."""
 
 
-class Count(Bounds, Read):
-    pass
+class Count(Bounds, ReadOne, total=False):
+    typed: bool
+    """Whether counters, sets and maps count, too. By default, they do."""
 
 
-class ReadMany(Read, Paging):
+class ReadMany(ReadOne, Paging):
     pass
 
 
@@ -50,6 +51,8 @@ class Elements(Range, ReadMany, total=False):
 
 class Scan(Elements, total=False):
     reverse: bool
+    typed: bool
+    """Whether to list counters, sets and maps, too, each with its first element. By default, they are."""
     after: Data | None
     """The list begins behind this key, in its own direction."""
     folders: bool
@@ -60,12 +63,16 @@ class Watching(Range, total=False):
     key: Data
     present: bool
     previous: bool
+    local: bool
+    """Whether a node that is cut off may serve the watch."""
+    deferred: bool
+    """Whether to follow the copy of one node, together with the writes that wait there."""
 
 
 _CHECKS: dict[str, Callable[[Any, str], object]] = {
     "key": to_key,
     **dict.fromkeys(["prefix", "start", "end", "after"], to_bytes),
-    **dict.fromkeys(["local", "deferred", "keys_only", "reverse", "folders", "present", "previous"], flag),
+    **dict.fromkeys(["local", "deferred", "keys_only", "reverse", "folders", "present", "previous", "typed"], flag),
     **dict.fromkeys(["revision", "limit"], partial(integer, least=0, most=2**64 - 1)),
     **dict.fromkeys(["page", "page_size"], partial(integer, least=1)),
 }

@@ -63,9 +63,9 @@ def has_member(target: Target, key: Data, member: Data, **read: Unpack[ReadOne])
     return found is not None
 
 
-def count_members(target: Target, key: Data) -> Operation[int]:
+def count_members(target: Target, key: Data, **options: Unpack[ReadOne]) -> Operation[int]:
     """Returns the size of a set."""
-    response = yield from target.read("sets/", {"key": to_key(key), "size": True})
+    response = yield from target.read("sets/", {**parameters(options, ReadOne, key=to_key(key)), "size": True})
     return int(response.json()["size"])
 
 
@@ -85,7 +85,7 @@ def remove_field(target: Target, key: Data, field: Data) -> Operation[bool]:
     return bool(response.json()["removed"])
 
 
-def count_fields(target: Target, key: Data) -> Operation[int]:
+def count_fields(target: Target, key: Data, **options: Unpack[ReadOne]) -> Operation[int]:
     """Returns the size of a map."""
-    response = yield from target.read("maps/", {"key": to_key(key), "size": True})
+    response = yield from target.read("maps/", {**parameters(options, ReadOne, key=to_key(key)), "size": True})
     return int(response.json()["size"])
