@@ -42,7 +42,7 @@ pub(crate) fn check(config: &Resolved) -> Result<(), CheckError> {
     };
     let anew = match mark {
         Some(mark) => format!("To begin an empty cluster, delete {}", quoted(&mark)),
-        None => "A cluster of one node needs a snapshot".into(),
+        None => "If no other node is left, restore a snapshot into a new cluster".into(),
     };
     let advice = format!("If the disk is lost, run {replace}. {anew}");
     Err(CheckError::NoStore { path: data_dir.clone(), node: *node, advice })

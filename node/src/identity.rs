@@ -85,6 +85,7 @@ pub(crate) async fn refuse_old_disk(node: Node) -> String {
         biased;
         () = peers.behind() => node.router().refuse_disk().await.to_string(),
         () = peers.lost() => node.router().refuse_lost().await.to_string(),
+        () = peers.outvoted() => node.router().refuse_outvoted().await.to_string(),
         never = registered => never,
     }
 }

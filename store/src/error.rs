@@ -18,7 +18,9 @@ pub enum StoreError {
         path: PathBuf,
     },
     /// The directory belongs to another node or cluster.
-    #[error("the data directory belongs to {found}, but this is {expected}")]
+    #[error(
+        "the data directory belongs to {found}, but this is {expected}; mount the right disk, or correct `data_dir`"
+    )]
     Foreign {
         /// The node that owns the directory.
         found: NodeIdentity,

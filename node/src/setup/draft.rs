@@ -42,7 +42,7 @@ struct File(Table);
 
 impl Draft {
     /// Applies the options. The successor of a node on the same machine keeps the other settings of the `earlier` one.
-    /// On a copy of that machine, it keeps no address.
+    /// On a copy of that machine, it keeps only an address for listening that the copy has, too.
     pub(super) fn new(
         options: &Options,
         places: &Places,
@@ -55,7 +55,10 @@ impl Draft {
         let on_this_machine = earlier.filter(|_| !is_copy);
         let kept = on_this_machine.filter(|_| options.listen.is_none() && options.advertise.is_none());
         let advertise = options.advertise.clone().or_else(|| advertised(&kept?.advertise).ok());
-        let listen = options.listen.or(kept.map(|config| config.listen));
+        let is_own = |listen: &SocketAddr| !is_copy || UdpSocket::bind((listen.ip(), 0)).is_ok();
+        let listened =
+            earlier.map(|config| config.listen).filter(|listen| options.advertise.is_none() && is_own(listen));
+        let listen = options.listen.or(listened);
         let port = advertise
             .as_ref()
             .and_then(|advertise| advertise.port)

@@ -175,7 +175,7 @@ fn join(args: &Join, places: &Places) -> Result<bool, Failure> {
     })?;
 
     draft.complete(places, tls.identity(), &certified)?;
-    if is_copy && certified.authority_key.is_none() {
+    if earlier.is_some() && certified.authority_key.is_none() {
         places.erase_authority_key()?;
     }
     if let Some(node) = disowned {

@@ -297,7 +297,11 @@ impl Inner {
     fn check_disk(&self, node: NodeId, process: Process, theirs: DiskGreeting) -> Result<Beginning, Refusal> {
         let DiskGreeting { disk, opened, registered, known } = theirs;
         let start = Beginning { disk, process, opened, registered };
-        if !registered && self.is_superseded.get().is_some_and(|is_superseded| is_superseded(node, disk, process)) {
+        let is_superseded = self.is_superseded.get().is_some_and(|is_superseded| is_superseded(node, disk, process));
+        if is_superseded && registered && !self.start().registered {
+            return Err(self.note_other_history(node));
+        }
+        if is_superseded && !registered {
             if self.state().refused.insert(node, Refusal::Behind).is_none() {
                 tracing::error!(
                     peer = %node, boot = %process.boot,
@@ -330,6 +334,22 @@ impl Inner {
             }
         }
         if disks.lost(node, &start).is_some() { Err(Refusal::Behind) } else { Ok(start) }
+    }
+
+    /// Refuses a peer that has registered a start which this node's catalog contradicts.
+    ///
+    /// Nodes 2 and 3 return to earlier disks while node 1 is off, and continue as a majority. If node 1 joined them, their logs
+    /// would have different entries at equal positions. So node 1 ends as soon as it has met most nodes like that.
+    fn note_other_history(&self, node: NodeId) -> Refusal {
+        let nodes = self.cluster.borrow().as_ref().map_or(usize::MAX, |cluster| cluster.disks.len());
+        let mut state = self.state();
+        if state.refused.insert(node, Refusal::Diverged).is_none() {
+            tracing::error!(peer = %node, "a node has continued from an earlier disk, so the node is refused");
+        }
+        if state.refused.values().filter(|refusal| **refusal == Refusal::Diverged).count() > nodes / 2 {
+            self.verdict.outvoted.send_replace(true);
+        }
+        Refusal::Diverged
     }
 
     /// Refuses a second process with the same identity. A restarted node has a new process too, but

@@ -304,6 +304,13 @@ impl Peers {
         }
     }
 
+    /// Waits until it turns out that most nodes have gone back in time, and have continued without this node.
+    pub async fn outvoted(&self) {
+        if self.0.verdict.outvoted.subscribe().wait_for(|outvoted| *outvoted).await.is_err() {
+            std::future::pending().await
+        }
+    }
+
     /// Returns whether a peer disputes that this process is its node. It must then serve no requests.
     #[must_use]
     pub fn is_doubted(&self) -> bool {

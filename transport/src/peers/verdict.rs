@@ -20,6 +20,8 @@ pub(super) struct Verdict {
     pub(super) behind: watch::Sender<bool>,
     /// Whether a peer has continued without this node.
     pub(super) lost: watch::Sender<bool>,
+    /// Whether most nodes have gone back in time, and have continued without this node.
+    pub(super) outvoted: watch::Sender<bool>,
     began: Instant,
     /// The end of the last doubt, in milliseconds since `began`. Each request reads it.
     doubted_until_ms: AtomicU64,
@@ -28,7 +30,14 @@ pub(super) struct Verdict {
 impl Verdict {
     pub(super) fn new() -> Verdict {
         let flag = watch::Sender::default;
-        Verdict { copied: flag(), behind: flag(), lost: flag(), began: Instant::now(), doubted_until_ms: 0.into() }
+        Verdict {
+            copied: flag(),
+            behind: flag(),
+            lost: flag(),
+            outvoted: flag(),
+            began: Instant::now(),
+            doubted_until_ms: 0.into(),
+        }
     }
 
     /// Notes the reason for which a peer has refused this node.

@@ -58,8 +58,10 @@ impl Report {
         }
         for ((node, why), by) in refused {
             let command = self.replace_command(node);
-            self.problems
-                .push(format!("node {node} is refused by {}: {why}; stop it, and replace it: {command}", nodes(&by)));
+            self.problems.push(format!(
+                "node {node} is refused by {}: {why}; follow the end of its log, which has: {command}",
+                nodes(&by)
+            ));
         }
         self.healthy = self.problems.is_empty();
     }

@@ -44,6 +44,15 @@ pub(super) async fn run(client: &Client, args: &Recover, printer: Printer) -> Re
     }
     let lost = BTreeSet::from_iter(args.lost.iter().copied());
     let survey = check(client, &lost).await?;
+    let caller = client.whoami().await.ok().map(|whoami| whoami.user);
+    if let Some(node) =
+        caller.as_deref().and_then(duet_proto::enrolment::server_of_admin).filter(|node| lost.contains(node))
+    {
+        let why = format!(
+            "this context ends with node {node}; run the command on a survivor, or as an invited administrator"
+        );
+        return Err(Failure::usage(why));
+    }
     let generation = survey.next_generation();
     let mut losses = Losses::new(&survey, &generation, lost);
     inspect_fallbacks(client, &survey, &mut losses).await;

@@ -187,3 +187,38 @@ fn a_day_of_mishaps_under_load_loses_nothing() -> Result<()> {
     ensure!(lost.is_empty(), "{lost}");
     Ok(())
 }
+
+#[test]
+#[ignore = "make test-all: takes long"]
+fn the_node_that_a_majority_of_old_disks_has_left_behind_stops_and_lists_its_writes() -> Result<()> {
+    let [mut a, mut b, mut c] = three()?;
+    b.kill();
+    c.kill();
+    for machine in [&mut b, &mut c] {
+        machine.run("cp -a node/data earlier")?;
+        machine.start()?;
+    }
+    a.await_status("the second starts", |status| {
+        status["healthy"] == true && status["nodes"][1]["boot"] == 2 && status["nodes"][2]["boot"] == 2
+    })?;
+    a.run("duet put orders precious v")?;
+
+    a.kill();
+    b.kill();
+    c.kill();
+    for machine in [&mut b, &mut c] {
+        machine.run("rm -r node/data; mv earlier node/data")?;
+        machine.start()?;
+    }
+    // A node creates no replica before it has registered its start.
+    until("a namespace of the old disks", || {
+        Ok(c.run("duet ns create later --nodes 2,3 || duet ns show later").is_ok())
+    })?;
+    c.run("duet put later k v; duet put orders fork v")?;
+
+    a.start()?;
+    let message = a.await_refusal()?;
+    let listed = unsent_writes(&a, &c, &message)?;
+    ensure!(listed.contains("orders\tput\tprecious\tv"), "{listed}");
+    Ok(())
+}
