@@ -34,6 +34,7 @@ pub(super) async fn bind(cluster: &Cluster, founding: Founding, mut batch: Batch
 pub(crate) fn publish(cluster: &Cluster) {
     let mut identity = current(cluster);
     planted_bug!(cluster, NameIsIdentity, identity = ClusterIdentity::default());
+    planted_bug!(cluster, LostNodesAccepted, identity.removed.clear());
     if let Some(node) = cluster.monitor.sensors.get() {
         node.belong_to(&identity);
     }
