@@ -7,7 +7,7 @@ use std::{iter, sync::Arc};
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, Answer, BatchResult, Cursor, DataRequest, Entry, EpochId, Error, KeyRange, KeyScan, Listed,
-    Mode, NamespaceId, Op, Outcome, Record, ScanLimit, Stamp,
+    Meta, Mode, NamespaceId, Op, Outcome, Record, ScanLimit, Stamp,
     deferred::Mark,
     next_key,
     row::{self, Part, Slot, Writer},
@@ -35,11 +35,7 @@ pub(super) async fn answer(
     deadline: Instant,
 ) -> Result<Answer, Error> {
     let cluster = &*serving.cluster;
-    // This lets the replica write its latest changes to the store, and tells its age.
-    let mut probe =
-        local_read(request, Op::Scan { range: KeyRange::key("k"), limit: ScanLimit::default(), cursor: None });
-    probe.options.namespace_id.get_or_insert(namespace);
-    let meta = dispatch::run(serving, &probe, deadline).await?.meta;
+    let meta = catch_up_store(serving, namespace, request, deadline).await?;
 
     let id = EpochId { namespace, epoch: meta.epoch };
     let store = cluster.strong.store().snapshot();
@@ -51,6 +47,19 @@ pub(super) async fn answer(
         engines::off_thread(cluster, move |_| Ok(list(&Overlaid::at(&outbox, &*store, id, mark, now_ms), &op)));
     let outcome = listed.await?.map_err(|fault| error_of(cluster, fault))?;
     Ok(Answer { outcome, meta })
+}
+
+/// Lets the replica write its latest changes to the store, as it does before each scan. The result has its epoch and its age.
+pub(super) async fn catch_up_store(
+    serving: &Serving,
+    namespace: NamespaceId,
+    request: &DataRequest,
+    deadline: Instant,
+) -> Result<Meta, Error> {
+    let mut probe =
+        local_read(request, Op::Scan { range: KeyRange::key("k"), limit: ScanLimit::default(), cursor: None });
+    probe.options.namespace_id.get_or_insert(namespace);
+    Ok(dispatch::run(serving, &probe, deadline).await?.meta)
 }
 
 fn list(rows: &Overlaid<'_>, op: &Op) -> Result<Outcome, Fault> {

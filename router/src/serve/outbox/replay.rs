@@ -428,7 +428,13 @@ impl Drain<'_> {
             self.audit(&entry, refusal);
             match refusal {
                 Some(refusal) => outbox.rows.refuse(&mut batch, entry, refusal, &mut totals),
-                None => outbox.rows.delete(&mut batch, &entry, &mut totals),
+                None => {
+                    // The node has shown the wrong part of a fresh write. No event would undo that, so watchers must begin again.
+                    if outbox.rows.shows_otherwise(&**cluster.strong.store(), &entry).map_err(fault)? {
+                        outbox.rows.note_dismissed(&mut batch, entry.number, true);
+                    }
+                    outbox.rows.delete(&mut batch, &entry, &mut totals);
+                }
             }
         }
         outbox.write(cluster, batch, totals).map_err(fault)

@@ -8,7 +8,7 @@
 //!   outbox/ k · name · id · epoch · target · number         the effect of the waiting entries on a key or an element
 //!   outbox/ r · name                                        the last number that a fresh write may have
 //!   outbox/ i · name · number                               the last ticket of the series that begins with this one
-//!   outbox/ d · name · number                               this refused write has left the list: whether it was run again
+//!   outbox/ d · name · number                               this write has left the list, not as it was shown: whether it has run
 //!   outbox/ x · name · time · number                        a note: a plain value of this waiting entry ends at this time
 //! ```
 
@@ -324,6 +324,18 @@ impl Rows {
             Some(&layout::after_prefix(&self.prefix(ENDING))),
         )?;
         Ok(rows.map(|row| row.and_then(|(key, value)| decode(&key, &value))))
+    }
+
+    /// Returns whether an entry has an effect that only the second part of its batch explains.
+    pub(super) fn shows_otherwise(&self, store: &dyn View, entry: &Entry) -> Result<bool, StoreError> {
+        for target in entry.intent.otherwise.iter().flat_map(Target::of_change) {
+            if store.get(Family::Node, &self.effect_key(entry.id(), &target.bytes(), entry.number))?.is_some()
+                && !entry.intent.changes.iter().flat_map(Target::of_change).any(|other| other == target)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the first target with an effect in a range, or the last one.

@@ -3,7 +3,7 @@
 //!
 //! An ordinary watch of the replica runs beside that. Its cursor also carries a [`Position`] in the outbox.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use duet_proto::{
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::{
     Outbox,
-    lists::Overlaid,
+    lists::{Overlaid, catch_up_store},
     overlay::{Target, WAITING, error_of, local_read},
     rows::{Entry, Totals},
 };
@@ -115,6 +115,8 @@ pub(super) async fn answer(
     };
     let Outcome::Watched(page) = &mut answer.outcome else { return Ok(answer) };
 
+    // An older value from the store would undo an event of the replica. The deadline may have passed while the request was held.
+    catch_up_store(serving, namespace, request, deadline.max(Instant::now() + Duration::from_secs(1))).await?;
     let totals = outbox.totals();
     let store = cluster.strong.store().snapshot();
     let rows = Overlaid::open(cluster, &outbox, &*store, EpochId { namespace, epoch: answer.meta.epoch })?;
@@ -147,7 +149,7 @@ fn news(
 ) -> Result<BTreeSet<Target>, Fault> {
     let decided = position.undecided..totals.first.min(position.untold);
     if !decided.is_empty() && outbox.rows.has_dismissed(store, decided.start..=decided.end - 1)? {
-        return Err(compacted("a refused write was dismissed before the watcher has heard of the refusal").into());
+        return Err(compacted("a deferred write has ended otherwise than shown, and has left the list").into());
     }
 
     let mut targets = BTreeSet::new();
