@@ -71,11 +71,13 @@ impl Namespace {
     /// # Errors
     /// [`ClientError`] if no node answers in time.
     pub async fn time_until(&self, deadline_ms: u64) -> Result<Duration, ClientError> {
-        let now = match self.handle.cluster.now_ms().await? {
-            Some(now_ms) => Duration::from_millis(now_ms),
-            None => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
-        };
-        Ok(Duration::from_millis(deadline_ms).saturating_sub(now))
+        Ok(Duration::from_millis(deadline_ms.saturating_sub(self.handle.cluster.now_ms().await?)))
+    }
+
+    /// Returns when a version was written, in milliseconds since 1970.
+    #[must_use]
+    pub fn written_ms(&self, version: Stamp) -> u64 {
+        self.handle.cluster.clock_steps().date_of(version.hlc.millis())
     }
 
     /// Returns a handle with another time for each request, including all retries.
@@ -160,7 +162,10 @@ impl Namespace {
     /// [`Error::InvalidRequest`] for a time in the future.
     pub async fn revision_at(&self, time: SystemTime) -> Result<u64, ClientError> {
         let since_1970 = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-        let time_ms = u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX);
+        // A client learns the steps with its first connection.
+        self.handle.cluster.now_ms().await?;
+        let time_ms =
+            self.handle.cluster.clock_steps().time_of(since_1970.as_millis().try_into().unwrap_or(u64::MAX));
         let present = self.with(CallOptions { revision: None, ..self.handle.options });
         match present.call(Op::RevisionAt { time_ms }).await? {
             Outcome::Batch(result) => Ok(result.revision),

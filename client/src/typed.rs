@@ -162,8 +162,10 @@ impl Counter {
         };
         let count = self.0.amount(&first_value(sum.clone()).map(|sum| sum.value).unwrap_or_default())?;
         // An eventual batch takes time, so the window of the addition can end before the read.
-        let ends_ms =
-            attributes.first().and_then(|(_, known)| known.expiry?.deadline()).unwrap_or(done.stamp.hlc.millis());
+        let ends_ms = attributes
+            .first()
+            .and_then(|(_, known)| known.expiry?.deadline())
+            .unwrap_or_else(|| namespace.written_ms(done.stamp));
         Ok(Window { count, ends_ms })
     }
 

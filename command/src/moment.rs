@@ -1,9 +1,6 @@
 //! A moment in the history of a namespace, as people name it: a revision, an age, or a time.
 
-use std::{
-    str::FromStr,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{str::FromStr, time::Duration};
 
 use duet_client::Namespace;
 use duet_proto::readable::parse_lifetime;
@@ -133,10 +130,9 @@ impl WallTime {
     }
 }
 
-/// Returns the time of the cluster in milliseconds since 1970, or that of this machine if no node tells it.
+/// Returns the date of the cluster in milliseconds since 1970.
 pub async fn now_ms(namespace: &Namespace) -> Result<u64, Failure> {
-    let local = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    Ok(namespace.routing().cluster.now_ms().await?.unwrap_or_else(local))
+    Ok(namespace.routing().cluster.now_ms().await?)
 }
 
 fn timestamp(ms: u64) -> Timestamp {

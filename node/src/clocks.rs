@@ -12,7 +12,7 @@
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
-use duet_proto::{Boot, NodeId, Problem, ProblemKind, frame, readable::span};
+use duet_proto::{Boot, NodeId, Present, Problem, ProblemKind, SMALLEST_STEP_MS, frame, readable::span};
 use duet_router::View;
 use duet_store::{NodeClock, Reading, Standing};
 use prometheus_client::{
@@ -31,8 +31,6 @@ const PAUSE: Duration = Duration::from_secs(1);
 const SHORT_PAUSE: Duration = Duration::from_millis(50);
 /// A greater change of the time is a jump. Corrections move it by a twentieth of a pause at most.
 const JUMP_MS: u64 = 250;
-/// A clock that differs by more from the time of the cluster is wrong. The time makes up for this much in 100 s.
-pub(crate) const WRONG_MS: u64 = 5000;
 
 /// Asks the peers for their clocks, and answers them. Never ends.
 pub(crate) async fn compare(node: Node) -> String {
@@ -42,10 +40,12 @@ pub(crate) async fn compare(node: Node) -> String {
     let mut next = Instant::now();
     let mut logged = (Standing::Confirmed, false);
     let mut ahead_ms = ahead_of_steady_ms(&clock);
+    let mut steps = clock.steps();
     loop {
-        // Clients limit the stamps of their writes by the time that they were told when they connected.
+        // Clients learn the time and its dates when they connect, and limit the stamps of their writes by that time.
         let before_ms = std::mem::replace(&mut ahead_ms, ahead_of_steady_ms(&clock));
-        if ahead_ms.abs_diff(before_ms) > JUMP_MS {
+        let steps_before = std::mem::replace(&mut steps, clock.steps());
+        if ahead_ms.abs_diff(before_ms) > JUMP_MS || steps != steps_before {
             node.endpoint().announce_time();
         }
 
@@ -92,15 +92,23 @@ fn note(clock: &NodeClock, peer: NodeId, sent_ms: u64, reading: Reading) {
 
 /// Returns the problem of a node whose wall clock differs from the time of the cluster.
 pub(crate) fn problem(clock: &NodeClock) -> Option<Problem> {
+    if clock.standing() != Standing::Confirmed {
+        return None;
+    }
+    if !Present::is_set(clock.date_ms()) {
+        let message = "the clocks of the cluster have never been set; check chrony or systemd-timesyncd";
+        return Some(Problem::new(ProblemKind::Clock, message));
+    }
     let offset_ms = offset_ms(clock);
-    if clock.standing() != Standing::Confirmed || offset_ms.unsigned_abs() <= WRONG_MS {
+    if offset_ms.unsigned_abs() <= SMALLEST_STEP_MS {
         return None;
     }
 
     let side = if offset_ms > 0 { "ahead of" } else { "behind" };
-    let is_with_most = clock.behind_ms().is_some_and(|behind_ms| behind_ms.abs_diff(offset_ms) <= WRONG_MS);
+    let own_lag_ms = clock.wall_ms().wrapping_sub(clock.now_ms()).cast_signed();
+    let is_with_most = clock.due_step().is_some_and(|step| step.offset_ms.abs_diff(own_lag_ms) <= SMALLEST_STEP_MS);
     let advice = match is_with_most {
-        true => ", like most clocks. If they are wrong, set them right; the time follows them by 3 s a minute",
+        true => ", like most clocks. If they are wrong, set them right; otherwise the dates follow them in a moment",
         false => "; check chrony or systemd-timesyncd there",
     };
     let message = format!("its clock is {} {side} the time of the cluster{advice}", span(offset_ms.unsigned_abs()));
@@ -145,9 +153,9 @@ fn ahead_of_steady_ms(clock: &NodeClock) -> u64 {
     clock.now_ms().saturating_sub(clock.steady_ms())
 }
 
-/// Returns how far the wall clock is ahead of the time of the cluster.
+/// Returns how far the wall clock is ahead of the date of the cluster.
 fn offset_ms(clock: &NodeClock) -> i64 {
-    clock.wall_ms().cast_signed() - clock.now_ms().cast_signed()
+    clock.wall_ms().wrapping_sub(clock.date_ms()).cast_signed()
 }
 
 /// The metrics of the clock.

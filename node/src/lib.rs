@@ -34,6 +34,7 @@ mod clocks;
 pub mod config;
 pub mod daemon;
 mod data_dir;
+mod disk_history;
 #[cfg(test)]
 mod documented;
 mod files;
@@ -43,6 +44,7 @@ pub mod log;
 mod memory;
 mod metrics;
 mod node;
+mod notes;
 mod outage;
 pub mod probe;
 mod quic;

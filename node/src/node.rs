@@ -39,12 +39,12 @@ use tokio::{
 };
 
 use crate::{
-    anchor::{self, Anchor},
+    anchor::Anchor,
     certificates::Certificates,
     clocks,
     config::Resolved,
     daemon::{COMMIT, VERSION},
-    identity,
+    disk_history, identity,
     metrics::{Backlog, Busy, CountedRequest, Deferred, Drivers, Durable, Metrics, Placement, Pressure, Seen, Teams},
     outage::{self, LastContact},
     quic, scrub,
@@ -247,8 +247,9 @@ impl Node {
         known_disk.generation.clone_from(&start.generation);
         // The router tells it, once it has read the catalog.
         known_disk.cluster = None;
-        let known_disk = settings::plant_disk(known_disk, parts.planted);
         let process = Process { boot, word: seed.unwrap_or_else(rand::random) };
+        disk_history::continue_with(&*store, process, &mut known_disk)?;
+        let known_disk = settings::plant_disk(known_disk, parts.planted);
         let mut settings = Settings::new(&config, start, &build, process, seed);
         if seed.is_some() {
             // A simulation repeats every byte.
@@ -257,7 +258,6 @@ impl Node {
         settings.strong.offload = parts.offload;
         settings.strong.piece_bytes = log_piece_bytes.unwrap_or(settings.strong.piece_bytes);
         let settings = if cfg!(debug_assertions) { settings.plant(parts.planted) } else { settings };
-        anchor::await_time_server(&*store, &*wall).await?;
         let clock = NodeClock::new(wall, config.timing.clock_drift_ms);
         clock.start_comparing(&clocks::others(&config, &View::default()));
         let last_contact = LastContact::load(&*store, &clock)?;
@@ -267,7 +267,7 @@ impl Node {
         let tls = tls.with_calendar(Calendar::new(move || dates.present()));
         let certificates = Certificates::new(&tls, clock.clone());
         let time = clock.clone();
-        let time = TimeSource::new(move || time.now_ms());
+        let time = TimeSource::with_steps(move || (time.now_ms(), time.steps()));
         let endpoint = settings::endpoint(&config, tls.clone(), seed, network.clone(), build, process, time);
         let endpoint = Endpoint::with_disk(endpoint, known_disk)?;
         let settings = settings.follow(endpoint.peers().round_trips());
@@ -309,8 +309,9 @@ impl Node {
         let others = clocks::others(&config, &router.view());
         let registered_at = router.view().nodes.get(&config.node).map(|entry| entry.record.address.clone());
         clock.start_comparing(&others);
+        clock.set_steps(router.view().clock_steps());
         if !router.has_planted(duet_router::Planted::LagForgotten) {
-            Anchor::restore(&*store, &clock, anchor::may_have_ttls(&*store, &router.view(), config.node)?)?;
+            Anchor::restore(&*store, &clock)?;
         }
         if others.is_empty() {
             clock.begin_alone();
@@ -742,7 +743,7 @@ impl Node {
         inner.metrics.render(&Seen {
             ready: self.ready().is_ok(),
             disk_reserve: inner.disk.reserve(),
-            hlc_drift_ms: stamped_ms.saturating_sub(inner.clock.wall_ms()),
+            hlc_drift_ms: inner.clock.steps().date_of(stamped_ms).saturating_sub(inner.clock.wall_ms()),
             catalog: &inner.router.topology().namespaces,
             late: &self.late_waiting(),
             status: &status,
@@ -775,7 +776,7 @@ impl Node {
             inner.endpoint.shutdown().await;
             self.kill();
             inner.committer.stop().await;
-            self.save_feeds();
+            self.save_notes();
         };
         if timeout_at(deadline, orderly).await.is_err() {
             tracing::warn!("the clean stop exceeded its time limit (`timing.stop_ms`) and was aborted");
@@ -792,12 +793,14 @@ impl Node {
         self.inner.feeds.dismiss_watchers();
     }
 
-    fn save_feeds(&self) {
+    fn save_notes(&self) {
         let inner = &*self.inner;
-        if self.router().level_obstacle().is_none()
-            && inner.disk.check().is_ok()
-            && let Err(error) = inner.store.write(inner.feeds.save(inner.boot))
-        {
+        if self.router().level_obstacle().is_some() || inner.disk.check().is_err() {
+            return;
+        }
+        let mut batch = inner.feeds.save(inner.boot);
+        disk_history::save_positions(inner.endpoint.peers(), &mut batch);
+        if let Err(error) = inner.store.write(batch) {
             tracing::warn!(%error, "cannot save the latest changes, so watchers may have to read everything again");
         }
     }

@@ -5,11 +5,10 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::frame;
-use duet_store::{Batch, Family, NodeClock, StoreError, View, layout};
+use duet_store::{Batch, NodeClock, StoreError, View, layout};
 use tokio::time::{Instant, sleep};
 
-use crate::{Node, anchor::Anchor};
+use crate::{Node, anchor::Anchor, disk_history, notes};
 
 const PAUSE: Duration = Duration::from_secs(1);
 /// After a power failure, the node is behind by its downtime and by this at most.
@@ -34,12 +33,11 @@ impl LastContact {
 
 /// Returns the last time that had passed, and that of the last contact with a majority.
 pub(crate) fn saved_times(store: &dyn View) -> Result<Option<(u64, u64)>, StoreError> {
-    let row = store.get(Family::Node, layout::TIME)?;
     // The stamps on the disk can stand in for a damaged row.
-    Ok(row.and_then(|row| frame::decode(&layout::unguard(layout::TIME, &row).ok()?).ok()))
+    notes::read(store, layout::TIME)
 }
 
-/// Follows both times, and saves them with the [`Anchor`]. Never ends.
+/// Follows both times, and saves them with the [`Anchor`] and the positions of the other disks. Never ends.
 pub(crate) async fn keep_times(node: Node) -> String {
     let mut saved = Instant::now();
     let mut had_majority = false;
@@ -59,9 +57,9 @@ pub(crate) async fn keep_times(node: Node) -> String {
             || is_news
             || saved.elapsed() >= SAVE_EVERY
         {
-            let times = frame::encode(&(passed_ms, node.last_contact().time_ms()));
             let mut batch = Batch::new();
-            batch.put(Family::Node, layout::TIME, layout::guard(layout::TIME, &times));
+            notes::put(&mut batch, layout::TIME, &(passed_ms, node.last_contact().time_ms()));
+            disk_history::save_positions(node.endpoint().peers(), &mut batch);
             if let Some(anchor) = anchor {
                 saved_anchor.insert(anchor).save(&mut batch);
             }

@@ -173,11 +173,17 @@ pub(crate) fn disk(id: DiskId, store: &Arc<dyn Store>) -> Disk {
 }
 
 /// Hides the disk from the peers if a planted bug lets copies run.
-pub(crate) fn plant_disk(disk: Disk, bug: Option<Planted>) -> Disk {
+pub(crate) fn plant_disk(mut disk: Disk, bug: Option<Planted>) -> Disk {
     use duet_router::Planted as Router;
     match bug {
         Some(Planted::Router(Router::CopiesRun | Router::RestoredDisksRun)) if cfg!(debug_assertions) => {
             Disk::default()
+        }
+        Some(Planted::Router(Router::PositionsForgotten | Router::SupersededStartsSpeak))
+            if cfg!(debug_assertions) =>
+        {
+            disk.known.clear();
+            disk
         }
         _ => disk,
     }

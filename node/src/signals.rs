@@ -17,7 +17,7 @@ pub(crate) enum Signal {
     /// The duration of a sync on the sender's disk, while that is slow.
     SlowDisk { latency_ms: u64 },
     /// The answer of a starting node whose reading has a lag.
-    TellLag { sent_ms: u64, reading: Reading, lag_ms: u64 },
+    TellLag { sent_ms: u64, reading: Reading, lag_ms: i64 },
 }
 
 /// Tells the other nodes while this node's disk is slow. Never ends.

@@ -105,7 +105,7 @@ groups:
           severity: warning
         annotations:
           summary: "The clock of {{ $labels.instance }} is wrong"
-          description: "It differs from the time of the cluster by {{ $value | humanizeDuration }}. TTLs do not follow it. If most nodes are affected, the time of the cluster moves towards their clocks by 3 s a minute. Check chrony or systemd-timesyncd."
+          description: "It differs from the time of the cluster by {{ $value | humanizeDuration }}. TTLs do not follow it. Check chrony or systemd-timesyncd."
 
       - alert: DuetClockUnknown
         expr: duet_clock_known == 0

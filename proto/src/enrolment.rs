@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{NodeId, Role, readable::moment, tagged::tagged};
+use crate::{NodeId, Role, readable::span, tagged::tagged};
 
 /// The beginning of the name in the context on a signer's machine. The id of the node follows.
 const SERVER_ADMIN: &str = "admin@node-";
@@ -167,7 +167,7 @@ impl Invitation {
         match self.state(now_ms) {
             InvitationState::Open => None,
             InvitationState::Used => Some("is used up".into()),
-            InvitationState::Expired => Some(format!("expired at {} UTC", moment(self.expires_ms))),
+            InvitationState::Expired => Some(format!("expired {} ago", span(now_ms - self.expires_ms))),
             InvitationState::Revoked => Some("was revoked".into()),
         }
     }

@@ -37,6 +37,10 @@ tagged! {
         optional 2 => founded_ms: u64,
         /// The nodes that it knows. Only peers get this.
         optional 4 => known: Option<KnownNodes>,
+        /// The steps of the cluster's clocks. Only clients get this.
+        optional 5 => clock_steps: crate::ClockSteps,
+        /// Its earlier starts, each with the position that its log had reached when the next one began. Only peers get this.
+        optional 6 => earlier_starts: Vec<(crate::Process, u64)>,
     }
 }
 

@@ -17,6 +17,7 @@ mod as_batch;
 pub mod audit;
 mod batch;
 mod bounded;
+mod clock_steps;
 mod conflict;
 pub mod deferred;
 mod digest;
@@ -75,6 +76,7 @@ pub use batch::{
     Action, ActionResult, BatchResult, BatchWork, Comparison, Condition, History, LeaseId, LeaseInfo, Lifetime,
     Parts, Retention, Test, parts,
 };
+pub use clock_steps::{ClockStep, ClockSteps, SMALLEST_STEP_MS};
 pub use conflict::{
     Conflict, ConflictCause, ConflictId, ConflictScan, ConflictWrite, new_conflict, truncate_conflict,
 };

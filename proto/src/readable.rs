@@ -125,6 +125,13 @@ pub fn moment(ms: u64) -> String {
     }
 }
 
+/// Formats a change of the clocks: `forward by 3 h 0 min`.
+#[must_use]
+pub fn clock_change(ahead_ms: i64) -> String {
+    let direction = if ahead_ms > 0 { "forward" } else { "back" };
+    format!("{direction} by {}", span(ahead_ms.unsigned_abs()))
+}
+
 /// Returns a text as one word of a shell command.
 #[must_use]
 pub fn shell_word(text: &str) -> String {

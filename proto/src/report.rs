@@ -54,6 +54,10 @@ tagged! {
         optional 21 => is_open: bool,
         /// The URL of its HTTP API, if it serves one.
         optional 22 => api_url: Option<String>,
+        /// The date of the cluster, if the node knows it, in milliseconds since 1970.
+        optional 23 => date_ms: Option<u64>,
+        /// If the clocks of most nodes were set: the date of the last change, and the milliseconds by which it has set them forward.
+        optional 24 => clock_change: Option<(u64, i64)>,
     }
 }
 

@@ -17,12 +17,15 @@ use crate::{
 /// A restore that is not renewed for this long is given up, in milliseconds.
 pub const RESTORE_LEASE_MS: u64 = 60_000;
 
+/// The saved time can advance that of the cluster, so it may be only this far ahead, in milliseconds.
+pub const AHEAD_MS: u64 = 60_000;
+
 /// The beginning of a snapshot, with the settings of the whole cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// The cluster.
     pub cluster: ClusterName,
-    /// The time at which the save began, in milliseconds since 1970.
+    /// The date at which the save began, in milliseconds since 1970.
     pub time_ms: u64,
     /// The highest timestamp that the cluster had given out.
     pub last_timestamp: Hlc,
@@ -51,6 +54,8 @@ tagged! {
         optional 6 => one_copy: Vec<NamespaceName>,
         /// The namespaces with fixed replicas, and their nodes.
         optional 7 => fixed: Vec<(NamespaceName, Vec<NodeId>)>,
+        /// The steps of the clocks, which give the saved stamps and deadlines their dates.
+        mandatory 8 => clock_steps: crate::ClockSteps,
     }
 }
 
@@ -67,7 +72,7 @@ pub struct SavedNamespace {
     pub settings: Settings,
     /// The member whose data was saved.
     pub source: NodeId,
-    /// The moment of the data, in milliseconds since 1970.
+    /// The date of the data, in milliseconds since 1970.
     pub time_ms: u64,
     /// The writes that this member had.
     pub coverage: Coverage,
@@ -311,6 +316,13 @@ pub enum SnapshotRequest {
     Supplement,
     /// Like `Read`, but provisional deadlines stay so, and the last blocks have the answers. From protocol 5 on.
     ReadWithAnswers(Bytes),
+    /// Relates the time of a snapshot to that of the cluster, before a restore. A cluster without namespaces continues the saved time.
+    Align {
+        /// The saved steps of the clocks.
+        steps: crate::ClockSteps,
+        /// The date of the snapshot.
+        saved_ms: u64,
+    },
 }
 
 /// A namespace that is loaded.
@@ -353,6 +365,8 @@ pub enum SnapshotAnswer {
     Members(Vec<NodeId>),
     /// To `Supplement`.
     Supplement(Supplement),
+    /// The milliseconds by which the saved deadlines must move, so that they keep their dates.
+    Aligned(i64),
 }
 
 /// A replica that a node keeps as of one moment.

@@ -102,6 +102,10 @@ pub enum Planted {
     InvitationsLast,
     /// Lets the time jump to the wall clocks when all nodes start, although it was behind them.
     LagForgotten,
+    /// Notes no step of the clocks.
+    DatesStayWrong,
+    /// Starts without the saved positions of the other disks.
+    PositionsForgotten,
     /// Gives a value its plain TTL while the time runs fast.
     TtlsNotStretched,
     /// Lets a node that is its own majority serve before a peer or its original could refuse it.

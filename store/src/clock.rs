@@ -9,7 +9,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use duet_proto::{NodeId, Present};
+use duet_proto::{ClockStep, ClockSteps, NodeId, Present};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -116,7 +116,32 @@ impl NodeClock {
     #[must_use]
     pub fn latest_ms(&self) -> u64 {
         let now_ms = self.now_ms();
-        if self.standing() == Standing::Confirmed { now_ms } else { now_ms.max(self.wall_ms()) }
+        if self.standing() == Standing::Confirmed { now_ms } else { now_ms.max(self.steps().time_of(self.wall_ms())) }
+    }
+
+    /// Returns the date of the present time.
+    #[must_use]
+    pub fn date_ms(&self) -> u64 {
+        let mut time = self.time();
+        let now_ms = self.read(&mut time);
+        time.steps().date_of(now_ms)
+    }
+
+    /// Returns the steps that give the time of the cluster its dates.
+    #[must_use]
+    pub fn steps(&self) -> ClockSteps {
+        self.time().steps().clone()
+    }
+
+    /// Sets the steps of the catalog.
+    pub fn set_steps(&self, steps: ClockSteps) {
+        self.time().set_steps(steps, self.steady_ms());
+    }
+
+    /// Returns the step that the catalog needs, if the wall clocks of most nodes show another date.
+    #[must_use]
+    pub fn due_step(&self) -> Option<ClockStep> {
+        self.time().due_step(self.wall.now_ms(), self.steady_ms())
     }
 
     /// Returns the date by which certificates are issued and checked.
@@ -127,18 +152,15 @@ impl NodeClock {
 
     /// Returns how far the wall clocks of most nodes are ahead of the time of the cluster, if they agree.
     #[must_use]
-    pub fn behind_ms(&self) -> Option<i64> {
-        self.time().behind_ms(self.wall.now_ms(), self.steady_ms())
+    pub fn lag_ms(&self) -> Option<i64> {
+        self.time().lag_ms(self.wall.now_ms(), self.steady_ms())
     }
 
     /// Returns how much more than `span_ms` the time of the cluster will advance in that span, because it catches up with the
     /// wall clocks.
     #[must_use]
     pub fn gain_ms(&self, span_ms: u64) -> u64 {
-        let behind_ms = self.behind_ms().and_then(|behind_ms| u64::try_from(behind_ms).ok());
-        behind_ms
-            .filter(|behind_ms| *behind_ms > self.drift_ms)
-            .map_or(0, |behind_ms| behind_ms.min(span_ms / shared::SLEW))
+        self.time().gain_ms(span_ms, self.wall.now_ms(), self.steady_ms())
     }
 
     /// Returns the time since the boot of the machine.
@@ -174,7 +196,7 @@ impl NodeClock {
     }
 
     /// Notes how far the time of the cluster is behind the wall clock, as the node knows from before its start.
-    pub fn note_lag(&self, lag_ms: u64) {
+    pub fn note_lag(&self, lag_ms: i64) {
         self.time().note_lag(lag_ms);
     }
 

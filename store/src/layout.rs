@@ -44,6 +44,10 @@ pub const FALLBACK: &[u8] = b"fallback/";
 pub const TIME: &[u8] = b"time";
 /// In `node`: the time of the cluster beside the clocks of the machine.
 pub const ANCHOR: &[u8] = b"anchor";
+/// The key of the node's latest starts.
+pub const STARTS: &[u8] = b"starts";
+/// The key of the known positions of the other nodes' disks.
+pub const POSITIONS: &[u8] = b"positions";
 /// In `node`, before the rows of deferred writes.
 pub const OUTBOX: &[u8] = b"outbox/";
 /// The prefix of the feeds that a clean stop has saved.

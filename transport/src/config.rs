@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use duet_proto::{Build, DiskId, Process, founding::ClusterIdentity, recovery::Generation};
+use duet_proto::{Build, ClockSteps, DiskId, Process, founding::ClusterIdentity, recovery::Generation};
 use quinn::{
     ConnectionIdGenerator, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt, crypto::HmacKey,
 };
@@ -51,6 +51,10 @@ pub struct Disk {
     pub generation: Generation,
     /// Its cluster. With `None`, greetings wait for [`Peers::belong_to`](crate::Peers::belong_to).
     pub cluster: Option<ClusterIdentity>,
+    /// Its earlier starts, each with the position at which the next one began.
+    pub earlier_starts: Vec<(Process, u64)>,
+    /// The positions of the other disks that it has [saved](crate::Peers::positions).
+    pub known: Vec<crate::Position>,
     synced: Arc<dyn Fn() -> u64 + Send + Sync>,
 }
 
@@ -62,6 +66,8 @@ impl Disk {
             opened,
             generation: Generation::default(),
             cluster: Some(ClusterIdentity::default()),
+            earlier_starts: Vec::new(),
+            known: Vec::new(),
             synced: Arc::new(synced),
         }
     }
@@ -87,15 +93,20 @@ impl fmt::Debug for Disk {
 /// The clock that a node stamps writes with, in milliseconds since 1970. The default is the
 /// machine's clock.
 #[derive(Clone)]
-pub struct TimeSource(Arc<dyn Fn() -> u64 + Send + Sync>);
+pub struct TimeSource(Arc<dyn Fn() -> (u64, ClockSteps) + Send + Sync>);
 
 impl TimeSource {
-    /// Reads the time from a function.
+    /// Reads the time from a function. Each time is its own date.
     pub fn new(now_ms: impl Fn() -> u64 + Send + Sync + 'static) -> TimeSource {
-        TimeSource(Arc::new(now_ms))
+        TimeSource::with_steps(move || (now_ms(), ClockSteps::default()))
     }
 
-    pub(crate) fn now_ms(&self) -> u64 {
+    /// Reads the time, and the steps that give it its dates, from a function.
+    pub fn with_steps(read: impl Fn() -> (u64, ClockSteps) + Send + Sync + 'static) -> TimeSource {
+        TimeSource(Arc::new(read))
+    }
+
+    pub(crate) fn read(&self) -> (u64, ClockSteps) {
         (self.0)()
     }
 }
@@ -108,7 +119,7 @@ impl Default for TimeSource {
 
 impl fmt::Debug for TimeSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("TimeSource").field(&self.now_ms()).finish()
+        f.debug_tuple("TimeSource").field(&self.read()).finish()
     }
 }
 

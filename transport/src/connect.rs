@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    ClusterName, NodeId,
+    ClockSteps, ClusterName, NodeId,
     founding::{Founding, GreetingFields},
     frame::{self, ALPN_CLIENT, Hello, Welcome},
     limits::{CLIENT_FRAME, INLINE_VALUE},
@@ -343,7 +343,8 @@ impl Connector {
             return Err(refused(refusal));
         }
 
-        let time = (welcome.now_ms, Instant::now());
+        let time =
+            ToldTime { then_ms: welcome.now_ms, then: Instant::now(), steps: server.fields.clock_steps.clone() };
         reader.set_limit(CLIENT_FRAME);
         tokio::spawn(end_if_gone(connection.0.clone(), absent, server, self.0.known.clone()));
         Ok(Connection::start(connection, (found, time), send, reader))
@@ -374,12 +375,19 @@ impl Inner {
 #[derive(Clone, Debug)]
 pub struct Connection(Arc<ConnectionState>);
 
+/// The node's time in its greeting, and when the greeting arrived.
+#[derive(Debug)]
+struct ToldTime {
+    then_ms: u64,
+    then: Instant,
+    steps: ClockSteps,
+}
+
 #[derive(Debug)]
 struct ConnectionState {
     quic: CloseOnDrop,
     server: Identity,
-    /// The node's time in its greeting, and when the greeting arrived.
-    time: (u64, Instant),
+    time: ToldTime,
     /// The frames for the shared stream.
     small: Arc<Outbox>,
     /// The frames with a stream of their own. `None` after [`Connection::leave`].
@@ -416,7 +424,7 @@ pub struct Ended {
 impl Connection {
     fn start(
         quic: CloseOnDrop,
-        (server, time): (Identity, (u64, Instant)),
+        (server, time): (Identity, ToldTime),
         send: SendStream,
         reader: FrameReader,
     ) -> Connection {
@@ -525,8 +533,14 @@ impl Connection {
     /// greeting. The real time is later by the time that the greeting took to arrive.
     #[must_use]
     pub fn node_ms(&self) -> u64 {
-        let (then_ms, then) = self.0.time;
+        let ToldTime { then_ms, then, .. } = self.0.time;
         then_ms + then.elapsed().as_millis() as u64
+    }
+
+    /// Returns the steps that give that time its dates. If they change, the node asks the client to connect again.
+    #[must_use]
+    pub fn clock_steps(&self) -> &ClockSteps {
+        &self.0.time.steps
     }
 
     /// Returns QUIC's estimate of the round-trip time.

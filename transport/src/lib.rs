@@ -68,7 +68,7 @@ pub use departure::Departure;
 pub use endpoint::{Endpoint, StartError};
 pub use identity::{CLIENT_NAME, Identity, InvalidIdentity, Principal};
 pub use net::{BoxFuture, Network, Udp};
-pub use peers::{Lane, Peers, SendError};
+pub use peers::{Lane, Peers, Position, SendError};
 pub use pki::{CertificateAuthority, Issued, PkiError, PrivateKey, Validity};
 /// The sockets of a [`Network`], and the runtime of its tasks and timers.
 pub use quinn::{AsyncUdpSocket, Runtime};

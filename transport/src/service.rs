@@ -485,8 +485,9 @@ pub(crate) async fn admit(
     if hello.version != frame::VERSION {
         return Err(Refusal::Version);
     }
-    let welcome = Welcome { version: frame::VERSION, now_ms: service.clock.now_ms() };
-    let greeting = frame::encode(&(welcome, generation, fields));
+    let (now_ms, clock_steps) = service.clock.read();
+    let welcome = Welcome { version: frame::VERSION, now_ms };
+    let greeting = frame::encode(&(welcome, generation, GreetingFields { clock_steps, ..fields.clone() }));
 
     // Larger requests arrive on streams of their own, which have limited memory.
     reader.set_limit(INLINE_VALUE);

@@ -3,7 +3,9 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use duet_gate::{Charge, ClientContext, Gate};
-use duet_proto::{ClusterName, Error, LocalNamespace, LocalTerm, NamespaceName, NodeId, Request, Response};
+use duet_proto::{
+    ClockSteps, ClusterName, Error, LocalNamespace, LocalTerm, NamespaceName, NodeId, Request, Response,
+};
 use duet_transport::BoxFuture;
 
 /// The node in which a protocol runs. [`Host::call`] is the only function that reaches data, and it checks rights and
@@ -23,6 +25,11 @@ pub trait Host: fmt::Debug + Send + Sync + 'static {
 
     /// Returns the time of the node's clock, in milliseconds since 1970.
     fn now_ms(&self) -> u64;
+
+    /// Returns the steps that give that time its dates.
+    fn clock_steps(&self) -> ClockSteps {
+        ClockSteps::default()
+    }
 
     /// Returns the namespace with a name, if the node knows one.
     fn namespace(&self, name: &NamespaceName) -> Option<LocalNamespace>;

@@ -98,6 +98,10 @@ impl LocalNode for UserConnection {
         Box::pin(async move { answer.await.unwrap_or_else(Response::Error) })
     }
 
+    fn clock_steps(&self) -> duet_proto::ClockSteps {
+        self.host.clock_steps()
+    }
+
     fn now_ms(&self) -> u64 {
         self.host.now_ms()
     }

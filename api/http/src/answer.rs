@@ -5,7 +5,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use duet_client::{ActionResult, Attributes, Element, Entry, Item, Kind, Stamp};
+use duet_client::{ActionResult, Attributes, Element, Entry, Item, Kind, Namespace, Stamp};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -48,14 +48,19 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    pub(crate) fn plain(key: Bytes, value: Option<Bytes>, stamp: Stamp) -> Row {
+    pub(crate) fn plain(namespace: &Namespace, key: Bytes, value: Option<Bytes>, stamp: Stamp) -> Row {
         let version = Some(stamp.to_string());
-        let written_ms = Some(stamp.hlc.millis());
+        let written_ms = Some(namespace.written_ms(stamp));
         Row { key: Text(key), value: value.map(Text), version, written_ms, ..Row::default() }
     }
 
-    pub(crate) fn element(Element { key, kind, name }: Element, value: Option<Bytes>, stamp: Stamp) -> Row {
-        let row = Row { kind: Some(kind.name()), ..Row::plain(key, value, stamp) };
+    pub(crate) fn element(
+        namespace: &Namespace,
+        Element { key, kind, name }: Element,
+        value: Option<Bytes>,
+        stamp: Stamp,
+    ) -> Row {
+        let row = Row { kind: Some(kind.name()), ..Row::plain(namespace, key, value, stamp) };
         match kind {
             Kind::Set => Row { member: Some(Text(name)), value: None, ..row },
             Kind::Map => Row { field: Some(Text(name)), ..row },
@@ -63,8 +68,8 @@ impl Row {
         }
     }
 
-    pub(crate) fn item(item: Item) -> Row {
-        Row { expires_ms: item.deadline_ms, ..Row::element(item.element, Some(item.value), item.stamp) }
+    pub(crate) fn item(namespace: &Namespace, item: Item) -> Row {
+        Row { expires_ms: item.deadline_ms, ..Row::element(namespace, item.element, Some(item.value), item.stamp) }
     }
 }
 
@@ -94,11 +99,11 @@ pub(crate) fn etag(stamp: Stamp) -> String {
 }
 
 /// Returns an answer with the version and the attributes of a value in its headers.
-pub(crate) fn versioned(stamp: Stamp, known: Attributes, answer: impl IntoResponse) -> Answer {
+pub(crate) fn versioned(namespace: &Namespace, stamp: Stamp, known: Attributes, answer: impl IntoResponse) -> Answer {
     let lease = known.expiry.and_then(|expiry| expiry.lease());
     let headers: [(_, Option<HeaderValue>); _] = [
         (header::ETAG, etag(stamp).try_into().ok()),
-        (const { HeaderName::from_static("duet-written-ms") }, Some(stamp.hlc.millis().into())),
+        (const { HeaderName::from_static("duet-written-ms") }, Some(namespace.written_ms(stamp).into())),
         (const { HeaderName::from_static("duet-expires-ms") }, expires_ms(known).map(Into::into)),
         (const { HeaderName::from_static("duet-revision") }, known.revisions.map(|it| it.changed.into())),
         (const { HeaderName::from_static("duet-writes") }, known.revisions.map(|it| it.writes.into())),
@@ -112,8 +117,8 @@ pub(crate) fn versioned(stamp: Stamp, known: Attributes, answer: impl IntoRespon
 }
 
 /// Returns the answer to a write.
-pub(crate) fn written(stamp: Stamp) -> Answer {
-    versioned(stamp, Attributes::default(), StatusCode::NO_CONTENT)
+pub(crate) fn written(namespace: &Namespace, stamp: Stamp) -> Answer {
+    versioned(namespace, stamp, Attributes::default(), StatusCode::NO_CONTENT)
 }
 
 pub(crate) fn done() -> Answer {

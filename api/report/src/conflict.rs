@@ -1,5 +1,6 @@
 //! A conflict in words.
 
+use duet_client::Namespace;
 use duet_proto::{Conflict, ConflictCause, ConflictWrite, readable::moment};
 
 use crate::text::{escape, shorten};
@@ -8,15 +9,14 @@ use crate::text::{escape, shorten};
 const WIDTH: usize = 60;
 
 /// Returns three lines about a conflict.
-pub fn describe(Conflict { id, key, cause, loser, winner, .. }: &Conflict) -> String {
+pub fn describe(namespace: &Namespace, Conflict { id, key, cause, loser, winner, .. }: &Conflict) -> String {
+    let written = |write: &ConflictWrite| moment(namespace.written_ms(write.stamp));
     let line = |fate: &str, write: &ConflictWrite| {
-        format!("  {fate:4}  {}  node {}  {}\n", moment(write.stamp.hlc.millis()), write.node(), content(write))
+        format!("  {fate:4}  {}  node {}  {}\n", written(write), write.node(), content(write))
     };
     let (first, second) = match cause {
         ConflictCause::TwoTypes => (line("kept", loser), line("kept", winner)),
-        ConflictCause::Restore => {
-            (line("lost", loser), format!("  won   {}  the restore\n", moment(winner.stamp.hlc.millis())))
-        }
+        ConflictCause::Restore => (line("lost", loser), format!("  won   {}  the restore\n", written(winner))),
         _ => (line("lost", loser), line("won", winner)),
     };
     format!("{id}  {}  ({cause})\n{first}{second}", escape(key))

@@ -21,7 +21,7 @@ pub(super) async fn run(client: &Client, args: &Conflicts, printer: Printer) -> 
     let namespace = client.namespace(args.namespace.as_str())?;
     let mut conflicts = namespace.conflicts(args.range.resolve()?);
     if args.follow {
-        return follow(conflicts.follow(), printer).await;
+        return follow(&namespace, conflicts.follow(), printer).await;
     }
     let mut listed = Vec::new();
     while let Some(conflict) = conflicts.next().await {
@@ -52,8 +52,9 @@ pub(super) async fn run(client: &Client, args: &Conflicts, printer: Printer) -> 
             format!("dismissed {}", counted(chosen.len() as u64, "conflict"))
         });
     }
-    printer.answer(&json!({ "conflicts": Vec::from_iter(listed.iter().map(document)), "full": is_full }), || {
-        listed.iter().map(describe).collect()
+    let documents = Vec::from_iter(listed.iter().map(|conflict| document(&namespace, conflict)));
+    printer.answer(&json!({ "conflicts": documents, "full": is_full }), || {
+        listed.iter().map(|conflict| describe(&namespace, conflict)).collect()
     })?;
     match listed.len() as u64 {
         _ if printer.json() => {}
@@ -72,14 +73,22 @@ pub(super) async fn run(client: &Client, args: &Conflicts, printer: Printer) -> 
     Ok(())
 }
 
-async fn follow(mut conflicts: duet_client::Conflicts, printer: Printer) -> Result<(), Failure> {
+async fn follow(
+    namespace: &Namespace,
+    mut conflicts: duet_client::Conflicts,
+    printer: Printer,
+) -> Result<(), Failure> {
     let mut stop = Stop::new()?;
     loop {
         let conflict = tokio::select! {
             () = stop.asked() => return Ok(()),
             Some(conflict) = conflicts.next() => conflict?,
         };
-        let text = if printer.json() { format!("{}\n", document(&conflict)) } else { describe(&conflict) };
+        let text = if printer.json() {
+            format!("{}\n", document(namespace, &conflict))
+        } else {
+            describe(namespace, &conflict)
+        };
         if !printer.more(text.as_bytes())? {
             return Ok(());
         }
@@ -107,7 +116,7 @@ async fn put_back(
     }
 }
 
-fn document(conflict: &Conflict) -> Value {
+fn document(namespace: &Namespace, conflict: &Conflict) -> Value {
     let side = |write: &ConflictWrite| {
         let (kind, name) = write.element.clone().unzip();
         json!({
@@ -117,7 +126,7 @@ fn document(conflict: &Conflict) -> Value {
             "element": name.map(Text),
             "version": write.stamp.to_string(),
             "node": write.node(),
-            "written_ms": write.stamp.hlc.millis(),
+            "written_ms": namespace.written_ms(write.stamp),
             "expires_ms": write.deadline_ms,
         })
     };

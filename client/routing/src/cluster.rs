@@ -13,8 +13,8 @@ use std::{
 };
 
 use duet_proto::{
-    Error, NamespaceId, NamespaceName, NodeId, NodeReport, Query, Request, Response, SessionId, Topology, Zone,
-    check_address, content, founding::Founding, recovery::Generation,
+    ClockSteps, Error, NamespaceId, NamespaceName, NodeId, NodeReport, Query, Request, Response, SessionId, Topology,
+    Zone, check_address, content, founding::Founding, recovery::Generation,
 };
 use duet_transport::{Connector, Limits, Network, Tls, Udp};
 use futures::future::join_all;
@@ -72,6 +72,8 @@ pub struct ClusterConfig {
     pub local: Option<(NodeId, Arc<dyn LocalNode>)>,
     /// Whether a read ends soon if it is refused as `Overloaded`, because the caller can ask elsewhere.
     pub sheds_reads: bool,
+    /// Whether the times in answers do not become dates, because the caller is a node that passes them on.
+    pub keeps_times: bool,
 }
 
 impl Default for ClusterConfig {
@@ -86,6 +88,7 @@ impl Default for ClusterConfig {
             options: Options::default(),
             local: None,
             sheds_reads: false,
+            keeps_times: false,
         }
     }
 }
@@ -102,6 +105,7 @@ pub struct Cluster {
     pub(crate) rotation: usize,
     pub(crate) zone: Option<OwnZone>,
     pub(crate) sheds_reads: bool,
+    pub(crate) keeps_times: bool,
     pub(crate) session: SessionId,
     /// One permit for each request in flight.
     pub(crate) permits: Semaphore,
@@ -121,7 +125,18 @@ impl Cluster {
     /// # Errors
     /// [`ClientError::Configuration`].
     pub fn new(config: ClusterConfig) -> Result<Cluster, ClientError> {
-        let ClusterConfig { endpoints, tls, network, transport, seed, options, local, zone, sheds_reads } = config;
+        let ClusterConfig {
+            endpoints,
+            tls,
+            network,
+            transport,
+            seed,
+            options,
+            local,
+            zone,
+            sheds_reads,
+            keeps_times,
+        } = config;
         options.check()?;
         let wrong = |why: &str| ClientError::Configuration { why: why.into() };
         if endpoints.is_empty() && local.is_none() {
@@ -144,6 +159,7 @@ impl Cluster {
         Ok(Cluster {
             zone: zone.map(OwnZone::new),
             sheds_reads,
+            keeps_times,
             local: local.as_ref().map(|(_, node)| node.clone()),
             pool: Arc::new(Pool::new(connector, &endpoints, local)),
             session,
@@ -242,18 +258,23 @@ impl Cluster {
         self.pool.send_once(node, request, timeout).await
     }
 
-    /// Returns the time of the cluster in milliseconds since 1970, unless its nodes are too old to tell it.
+    /// Returns the date of the cluster in milliseconds since 1970. The times in answers are such dates.
     ///
     /// # Errors
     /// [`ClientError`] if there is no connection, and no node answers in time.
-    pub async fn now_ms(&self) -> Result<Option<u64>, ClientError> {
-        let mut times = self.pool.times_ms();
-        if times.is_empty() {
-            self.topology().await?;
-            times = self.pool.times_ms();
+    pub async fn now_ms(&self) -> Result<u64, ClientError> {
+        match self.pool.timekeeper() {
+            Some(connection) => Ok(connection.date_ms()),
+            None => Ok(self.ask_any(Query::Topology.into()).await?.from.date_ms()),
         }
-        // Of two times, the earlier one ends no value early.
-        Ok(times.get(times.len().saturating_sub(1) / 2).copied())
+    }
+
+    /// Returns the steps that give the times of stamps their dates. Only a connected client knows them.
+    pub fn clock_steps(&self) -> ClockSteps {
+        match &self.local {
+            Some(node) => node.clock_steps(),
+            None => self.pool.timekeeper().map(|connection| connection.clock_steps()).unwrap_or_default(),
+        }
     }
 
     /// Uses another certificate of the same holder for new connections.

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::{DataRequest, Error, Hlc, NodeId, Request, Response, StampWindow, frame, wire};
+use duet_proto::{ClockSteps, DataRequest, Error, Hlc, NodeId, Request, Response, StampWindow, frame, wire};
 use duet_transport::{Connection, Departure, NotSent, Room};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
@@ -265,6 +265,18 @@ impl NodeConnection {
             Link::Remote(connection) => connection.node_ms(),
             Link::Local(node) => node.now_ms(),
         }
+    }
+
+    /// Returns the steps that give that time its dates.
+    pub(crate) fn clock_steps(&self) -> ClockSteps {
+        match &self.link {
+            Link::Remote(connection) => connection.clock_steps().clone(),
+            Link::Local(node) => node.clock_steps(),
+        }
+    }
+
+    pub(crate) fn date_ms(&self) -> u64 {
+        self.clock_steps().date_of(self.node_ms())
     }
 
     pub(crate) fn rtt(&self) -> Duration {

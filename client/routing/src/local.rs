@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use duet_proto::{LocalNamespace, LocalTerm, NamespaceName, NodeId, Request, Response};
+use duet_proto::{ClockSteps, LocalNamespace, LocalTerm, NamespaceName, NodeId, Request, Response};
 use duet_transport::BoxFuture;
 use parking_lot::Mutex;
 
@@ -19,6 +19,11 @@ pub trait LocalNode: fmt::Debug + Send + Sync + 'static {
 
     /// Returns the time of the node's clock, in milliseconds since 1970.
     fn now_ms(&self) -> u64;
+
+    /// Returns the steps that give that time its dates.
+    fn clock_steps(&self) -> ClockSteps {
+        ClockSteps::default()
+    }
 
     /// Returns what the node itself knows of a namespace, or `None` if it knows none with this name.
     fn namespace(&self, name: &NamespaceName) -> Option<LocalNamespace> {

@@ -144,15 +144,15 @@ impl Pool {
         })
     }
 
-    /// Returns the times that the connected nodes have told, in order.
-    pub(crate) fn times_ms(&self) -> Vec<u64> {
-        let told = |state: &TargetState| match &state.connection {
-            ConnectionState::Ready(connection) => Some(connection.node_ms()),
+    /// Returns the connection whose date is in the middle of all. Of two dates, the earlier one ends no value early.
+    pub(crate) fn timekeeper(&self) -> Option<Arc<NodeConnection>> {
+        let ready = |state: &TargetState| match &state.connection {
+            ConnectionState::Ready(connection) => Some(connection.clone()),
             _ => None,
         };
-        let mut times: Vec<u64> = self.with(|targets| targets.values().filter_map(told).collect());
-        times.sort_unstable();
-        times
+        let mut all: Vec<_> = self.with(|targets| targets.values().filter_map(ready).collect());
+        all.sort_by_cached_key(|connection| connection.date_ms());
+        all.get(all.len().saturating_sub(1) / 2).cloned()
     }
 
     /// Returns whether this pool belongs to a node that has lost its link to another one.

@@ -256,6 +256,17 @@ impl<'a> RequestRun<'a> {
 
     /// Runs until there is an answer, an error that ends the request, or no more time.
     pub(crate) async fn run(&mut self) -> Result<NodeAnswer, ClientError> {
+        self.run_attempts().await.map(|answer| self.dated(answer))
+    }
+
+    fn dated(&self, mut answer: NodeAnswer) -> NodeAnswer {
+        if !self.cluster.keeps_times {
+            answer.from.clock_steps().date_answer(&mut answer.response);
+        }
+        answer
+    }
+
+    async fn run_attempts(&mut self) -> Result<NodeAnswer, ClientError> {
         if let Some(node) = self.policy.only_node
             && self.cluster.last_topology().is_some_and(|known| known.nodes.iter().all(|info| info.id != node))
         {
@@ -645,7 +656,7 @@ impl<'a> RequestRun<'a> {
 
     /// Returns the answer of a member without a quorum in the place of an error.
     pub(crate) fn or_fallback(&mut self, result: Result<NodeAnswer, ClientError>) -> Result<NodeAnswer, ClientError> {
-        result.or_else(|error| self.fallback.take().map(|answer| *answer).ok_or(error))
+        result.or_else(|error| self.fallback.take().map(|answer| self.dated(*answer)).ok_or(error))
     }
 
     fn ask_others_briefly(&mut self, now: Instant) {

@@ -46,6 +46,7 @@ impl Forwarder {
             network,
             seed,
             zone,
+            keeps_times: true,
             ..ClusterConfig::default()
         })?;
         Ok(Forwarder { node: id, cluster: Arc::new(cluster), failed_read: Mutex::default() })

@@ -60,6 +60,10 @@ impl Host for NodeHost {
         &self.cluster
     }
 
+    fn clock_steps(&self) -> duet_proto::ClockSteps {
+        self.node.upgrade().map(|node| node.clock().steps()).unwrap_or_default()
+    }
+
     fn now_ms(&self) -> u64 {
         self.node.upgrade().map_or(0, |node| node.now_ms())
     }

@@ -69,6 +69,8 @@ async fn report(node: &Node) -> NodeReport {
         slow_requests: node.slow_requests().list(),
         is_open: router.view().is_open(),
         api_url: node.config().api_url(),
+        date_ms: node.clock().confirmed_ms().map(|_| node.clock().date_ms()),
+        clock_change: node.clock().steps().last_change(),
         unknown: Default::default(),
     }
 }
@@ -105,6 +107,8 @@ fn filter_report(client: &ClientContext, report: &mut NodeReport) {
         signs: _,
         is_open: _,
         api_url: _,
+        date_ms: _,
+        clock_change: _,
         renewal_fault: _,
         cut_off_since_ms: _,
         problems: _,

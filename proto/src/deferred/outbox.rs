@@ -166,7 +166,7 @@ impl OutboxPage {
 /// A page with all fields of its writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DetailedPage {
-    page: OutboxPage,
+    pub(crate) page: OutboxPage,
     summary: PageSummary,
     details: Vec<(Vec<Action>, Cause)>,
 }

@@ -357,7 +357,7 @@ impl Gate {
     #[must_use]
     pub fn event(&self, requester: &Requester, namespace: Option<&NamespaceName>, action: &str) -> AuditEvent {
         AuditEvent {
-            time_ms: (self.now_ms)(),
+            time_ms: self.policy().date_of(self.now_ms()),
             node: self.node,
             user: self.account(requester),
             address: requester.address.map(|address| address.to_string()),

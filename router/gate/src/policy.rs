@@ -7,6 +7,11 @@ pub trait Policy: Send + Sync + 'static {
     /// Returns a number that rises whenever another function would give another result.
     fn revision(&self) -> u64;
 
+    /// Returns the date of a time of the cluster. The revision does not count its changes.
+    fn date_of(&self, time_ms: u64) -> u64 {
+        time_ms
+    }
+
     /// Returns the id of a namespace.
     fn id(&self, name: &NamespaceName) -> Option<NamespaceId>;
 

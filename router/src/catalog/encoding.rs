@@ -105,6 +105,7 @@ impl CatalogRecord for () {}
 impl CatalogRecord for u64 {}
 impl CatalogRecord for String {}
 impl CatalogRecord for BuildRecord {}
+impl CatalogRecord for duet_proto::ClockSteps {}
 impl CatalogRecord for ClusterLevel {}
 impl CatalogRecord for Counters {}
 impl CatalogRecord for EnrolledKey {}

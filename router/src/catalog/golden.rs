@@ -45,6 +45,7 @@ impl Runner for Codec {
             Key::Placement(_) => show::<NodePlacement>,
             Key::BalanceHeld => show::<()>,
             Key::Restore(_) => show::<Reservation>,
+            Key::ClockSteps => show::<duet_proto::ClockSteps>,
             Key::Generation => show::<Generation>,
         };
         Ok(show(&bytes.collect::<Result<Vec<_>, _>>()?)?)

@@ -46,6 +46,8 @@ pub(crate) enum Key {
     Restore(NamespaceId),
     /// `c/snapshot`.
     LastSnapshot,
+    /// `c/clock`.
+    ClockSteps,
     /// `c/generation`.
     Generation,
     /// `f/…`.
@@ -81,6 +83,7 @@ impl Key {
             Key::BalanceHeld => Bytes::from_static(b"p/held"),
             Key::Restore(first) => format!("t/{:020}", first.0).into(),
             Key::LastSnapshot => Bytes::from_static(b"c/snapshot"),
+            Key::ClockSteps => Bytes::from_static(b"c/clock"),
             Key::Generation => Bytes::from_static(b"c/generation"),
             Key::Predecessor(name) => format!("f/{name}").into(),
             Key::HeldLocks(name) => format!("l/{name}").into(),
@@ -114,6 +117,7 @@ impl Key {
             ("p/", id) => Key::Placement(id.parse().ok()?),
             ("t/", id) => Key::Restore(id.parse().ok()?),
             ("c/", "snapshot") => Key::LastSnapshot,
+            ("c/", "clock") => Key::ClockSteps,
             ("c/", "generation") => Key::Generation,
             ("f/", name) => Key::Predecessor(name.parse().ok()?),
             ("l/", name) => Key::HeldLocks(name.parse().ok()?),

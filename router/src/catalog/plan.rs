@@ -6,6 +6,7 @@
 //! node could be removed while it gets a replica.
 
 pub(crate) mod advice;
+pub(crate) mod dates;
 pub(crate) mod enrolment;
 pub(crate) mod level;
 mod members;

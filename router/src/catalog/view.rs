@@ -8,8 +8,8 @@ use std::{
 use bytes::Bytes;
 use duet_gate::Policy;
 use duet_proto::{
-    DefaultQuota, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NamespaceSettings, NodeId, NodeInfo,
-    NodePhase, Phase, RightsTable, Safeguards, Stamp,
+    ClockSteps, DefaultQuota, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NamespaceSettings, NodeId,
+    NodeInfo, NodePhase, Phase, RightsTable, Safeguards, Stamp,
     enrolment::{EnrolledKey, Fingerprint, Invitation},
     recovery::Generation,
 };
@@ -78,7 +78,9 @@ pub struct View {
     pub inviters: OrdMap<Fingerprint, Entry<String>>,
     /// The keys whose certificates the cluster renews or has renewed.
     pub enrolled: OrdMap<Fingerprint, Entry<EnrolledKey>>,
-    /// The time of the last complete snapshot, in milliseconds since 1970.
+    /// The steps of the wall clocks, from feature level 6 on.
+    pub(crate) clock_steps: Option<Entry<ClockSteps>>,
+    /// The date of the last complete snapshot, in milliseconds since 1970.
     pub last_snapshot: Option<Entry<u64>>,
     /// The generation of the cluster, after a recovery.
     pub generation: Option<Entry<Generation>>,
@@ -139,6 +141,7 @@ impl View {
             Key::Level => set(&mut self.level, value),
             Key::Secret => set(&mut self.secret, value),
             Key::Generation => set(&mut self.generation, value),
+            Key::ClockSteps => set(&mut self.clock_steps, value),
             Key::LastSnapshot => set(&mut self.last_snapshot, value),
             Key::DefaultQuotas => set(&mut self.default_quotas, value),
             Key::Node(node) => set_in(&mut self.nodes, node, value),
@@ -259,6 +262,12 @@ impl View {
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.next.is_some() && !self.cluster().is_some_and(|table| table.closed)
+    }
+
+    /// Returns the steps that give the time of the cluster its dates.
+    #[must_use]
+    pub fn clock_steps(&self) -> ClockSteps {
+        self.clock_steps.as_ref().map(|entry| ClockSteps::clone(&entry.record)).unwrap_or_default()
     }
 
     /// Returns the quotas of new namespaces.
@@ -384,6 +393,10 @@ impl Policy for View {
 
     fn nodes(&self) -> u32 {
         self.active().count() as u32
+    }
+
+    fn date_of(&self, time_ms: u64) -> u64 {
+        self.clock_steps().date_of(time_ms)
     }
 
     fn is_restoring(&self, name: &NamespaceName) -> bool {

@@ -11,6 +11,7 @@
 //! | `audit` | commits a plan together with its entry in the audit log |
 //! | `administration` | the changes that administrators ask for |
 //! | `enrolment` | invitations, and the keys whose certificates the cluster renews |
+//! | `dates` | notes in the catalog that the wall clocks were set |
 //! | `monitor` | the health of the other nodes |
 //! | `calls` | questions to the routers of other nodes |
 //! | `engines` | the local replicas, in whichever engine has them |
@@ -20,6 +21,7 @@ pub(crate) mod administration;
 pub(crate) mod admission;
 pub(crate) mod audit;
 pub(crate) mod calls;
+pub(crate) mod dates;
 pub(crate) mod engines;
 pub(crate) mod enrolment;
 pub(crate) mod generations;

@@ -55,10 +55,12 @@ pub fn save_disk(store: &Arc<dyn Snapshot>, out: impl Write) -> Result<(), DiskE
     }
     let last = catalog.state.last.hlc;
     let mut header = header(&view, identity.cluster, last, last.millis());
+    let mut time_ms = last.millis();
     for name in &header.namespaces {
         let newest = StoredReplica { store, view: &view, name, node: identity.node, time_ms: 0 }.newest()?;
-        header.time_ms = header.time_ms.max(newest.map_or(0, |(export, _)| export.last.hlc.millis()));
+        time_ms = time_ms.max(newest.map_or(0, |(export, _)| export.last.hlc.millis()));
     }
+    header.time_ms = view.clock_steps().date_of(time_ms);
 
     let mut writer = Writer::new(out, &header, &supplement(&view))?;
     let mut damaged = Vec::new();
@@ -70,7 +72,7 @@ pub fn save_disk(store: &Arc<dyn Snapshot>, out: impl Write) -> Result<(), DiskE
         other => other?,
     }
     for name in &header.namespaces {
-        let replica = StoredReplica { store, view: &view, name, node: identity.node, time_ms: header.time_ms };
+        let replica = StoredReplica { store, view: &view, name, node: identity.node, time_ms };
         if !replica.save(&mut writer)? {
             damaged.push(name.to_string());
         }

@@ -194,6 +194,7 @@ impl Export {
         time_ms: u64,
     ) -> SavedNamespace {
         covers.retain(|node| !record.is_owed(*node));
+        let time_ms = view.date_of(time_ms);
         let present = view.settings_of(record.id);
         let settings = Settings {
             replication: record.replication(),
@@ -243,7 +244,8 @@ impl Export {
             let number = if let Cursor::Block(number) = from { *number } else { 0 };
             let mut block = fallback::read_block(&*self.store, self.id.namespace, number)?;
             if let Some(time_ms) = ttls_begin_ms {
-                block = block::with_final_deadlines(&block, time_ms, &mut Digest::default()).map_err(failed)?;
+                let deadlines = block::Deadlines { provisional_from_ms: time_ms, shift_ms: 0 };
+                block = block::with_deadlines(&block, deadlines, &mut Digest::default()).map_err(failed)?;
             }
             return Ok((block, (number + 1 < blocks).then_some(Cursor::Block(number + 1))));
         }
@@ -332,7 +334,7 @@ pub(super) fn header(view: &View, cluster: ClusterName, last_timestamp: Hlc, tim
     });
     Header {
         cluster,
-        time_ms,
+        time_ms: view.date_of(time_ms),
         last_timestamp,
         rights: view.cluster().cloned().unwrap_or_default(),
         default_quotas: view.defaults().to_vec(),
@@ -353,6 +355,7 @@ pub(super) fn supplement(view: &View) -> Supplement {
         one_copy: names(|settings| settings.one_copy),
         fixed: fixed.map(|(name, entry)| (name.clone(), entry.record.members.clone())).collect(),
         has_answers: true,
+        clock_steps: view.clock_steps(),
         clients: enrolment::clients(view).collect(),
         authority: enrolment::signers(view).first().map(|signer| signer.authority),
         ..Supplement::default()

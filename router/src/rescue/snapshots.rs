@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use duet_engine_strong::machine::Command;
 use duet_proto::{
-    Error, NamespaceId, NamespaceName, Requester, Stamp,
+    Error, Hlc, NamespaceId, NamespaceName, Requester, Stamp,
     audit::AuditEvent,
     planted_bug,
     readable::moment,
@@ -20,9 +20,9 @@ use super::{
 use crate::{
     catalog::{
         View,
-        plan::{predecessor, restore},
+        plan::{self, predecessor, restore},
     },
-    cluster::{Cluster, audit, calls, engines, monitor, voters},
+    cluster::{Cluster, audit, calls, dates, engines, monitor, voters},
     replicas::{held_locks, staging},
 };
 
@@ -70,11 +70,27 @@ pub(crate) async fn answer(
         }
         Request::NoteSaved(time_ms) => {
             audit::change(cluster, event(None, "complete snapshot"), deadline, |view| {
-                Ok(restore::note_saved(view, now_ms.min(*time_ms)))
+                Ok(restore::note_saved(view, *time_ms, cluster.clock.date_ms()))
             })
             .await?
         }
+        Request::Align { steps, saved_ms } => {
+            restore::check_time(0, Hlc::from_millis(steps.time_of(*saved_ms).max(*saved_ms)), now_ms)?;
+            let mut shift_ms = 0;
+            let align = |view: &View| {
+                dates::follow_catalog(cluster);
+                let plan;
+                (plan, shift_ms) = plan::dates::align(view, steps, *saved_ms, cluster.clock.now_ms());
+                Ok(plan)
+            };
+            audit::change(cluster, event(None, "continue saved time"), deadline, align).await?;
+            return Ok(Answer::Aligned(shift_ms));
+        }
         &Request::Begin { namespaces, last_timestamp: proposed, saved_ms } => {
+            // Another node may just have continued the saved time.
+            cluster.catalog.refresh(deadline).await?;
+            dates::follow_catalog(cluster);
+            let now_ms = cluster.clock.now_ms();
             restore::check_time(saved_ms, proposed, now_ms)?;
             let mut first = NamespaceId::default();
             let begin = |view: &View| {

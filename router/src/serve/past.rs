@@ -74,8 +74,9 @@ pub(super) async fn revision_at(
 ) -> Result<Answer, Error> {
     let cluster = &*serving.cluster;
     let now_ms = cluster.clock.now_ms();
+    let date = |time_ms| moment(cluster.clock.steps().date_of(time_ms));
     if time_ms > now_ms.saturating_add(AHEAD_MS) {
-        let why = format!("{} UTC is in the future; the cluster's time is {} UTC", moment(time_ms), moment(now_ms));
+        let why = format!("{} UTC is in the future; the cluster's time is {} UTC", date(time_ms), date(now_ms));
         return Err(Error::InvalidRequest { why });
     }
 
@@ -93,7 +94,7 @@ pub(super) async fn revision_at(
     let outcome = |found| match found {
         Ok(revision) => Ok(Outcome::Batch(BatchResult { revision, ..present })),
         Err(first) => {
-            let why = format!("it does not show {} UTC; the nearest revision is {first}", moment(time_ms));
+            let why = format!("it does not show {} UTC; the nearest revision is {first}", date(time_ms));
             Err(Error::Compacted { why, first: Some(first) })
         }
     };

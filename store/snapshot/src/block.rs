@@ -69,20 +69,43 @@ pub fn decode(block: &[u8]) -> Result<Vec<Row>, Fault> {
     Ok(rows)
 }
 
-/// Returns a block in which the TTLs of provisional values begin at `time_ms`. Adds the change of its digest to `difference`.
+/// The changes of deadlines in a restore.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Deadlines {
+    /// The time at which the TTLs of provisional values begin.
+    pub provisional_from_ms: u64,
+    /// The milliseconds by which all other deadlines move, because the two clusters have other dates for a time.
+    pub shift_ms: i64,
+}
+
+impl Deadlines {
+    fn apply(self, key: &[u8], record: &Record) -> Option<Record> {
+        let deadline_ms = record.body.deadline()?;
+        if record.body.is_provisional() {
+            return Some(record.clone().with_final_deadline(key, self.provisional_from_ms));
+        }
+        let body = record.body.clone().ending_at(key, deadline_ms.saturating_add_signed(self.shift_ms));
+        (self.shift_ms != 0).then_some(Record { stamp: record.stamp, body })
+    }
+}
+
+/// Returns a block with the deadlines of a restore. Adds the change of its digest to `difference`.
 ///
 /// # Errors
 /// If it is malformed.
-pub fn with_final_deadlines(block: &Bytes, time_ms: u64, difference: &mut Digest) -> io::Result<Bytes> {
+pub fn with_deadlines(block: &Bytes, deadlines: Deadlines, difference: &mut Digest) -> io::Result<Bytes> {
     let mut rows = decode(block).map_err(io::Error::other)?;
-    if !rows.iter().any(Row::is_provisional) {
+    if deadlines.shift_ms == 0 && !rows.iter().any(Row::is_provisional) {
         return Ok(block.clone());
     }
     for row in &mut rows {
-        if let Row::Record(key, record) = row {
-            let settled = record.clone().with_final_deadline(key, time_ms);
-            difference.replace(key, Some(record), Some(&settled));
-            *record = settled;
+        match row {
+            Row::Record(key, record) if let Some(moved) = deadlines.apply(key, record) => {
+                difference.replace(key, Some(record), Some(&moved));
+                *record = moved;
+            }
+            Row::Change { key, old: Some(old), .. } if let Some(moved) = deadlines.apply(key, old) => *old = moved,
+            _ => {}
         }
     }
     encode(rows.iter())

@@ -151,11 +151,11 @@ impl<R: Read> Reader<R> {
     ///
     /// # Errors
     /// [`Error`].
-    pub fn read_for_restore(&mut self, time_ms: u64) -> Result<Frame, Error> {
+    pub fn read_for_restore(&mut self, deadlines: block::Deadlines) -> Result<Frame, Error> {
         let mut frame = self.read()?;
         match &mut frame {
-            Frame::Block(block) if self.checker.has_provisional => {
-                *block = block::with_final_deadlines(block, time_ms, &mut self.difference)?;
+            Frame::Block(block) if self.checker.has_provisional || deadlines.shift_ms != 0 => {
+                *block = block::with_deadlines(block, deadlines, &mut self.difference)?;
             }
             Frame::Block(_) | Frame::Deferred(..) => {}
             Frame::End(contents) => {

@@ -17,8 +17,9 @@
 //! | situation | the shared time |
 //! | --- | --- |
 //! | a node starts, and a peer knows the shared time | is taken over |
-//! | all nodes start | is the wall clock of most nodes less their [lag](SharedTime::note_lag), but never earlier than what most disks have reached |
-//! | the wall clocks of most nodes say something else | follows them, 5 % faster or slower than the steady clock |
+//! | all nodes start | is the wall clock of most nodes less their [lag](SharedTime::note_lag), but not before most disks |
+//! | the wall clocks of most nodes differ by a few seconds | follows them, 5 % faster or slower than the steady clock |
+//! | they differ by more | continues, and a [step](SharedTime::due_step) lets the dates follow them |
 //! | a machine was suspended: most peers have another shared time | is taken over |
 //! | a node starts, and most nodes are silent | continues from the last time on its disk, so it is never ahead |
 //! | most wall clocks disagree, or most nodes are silent | continues |
@@ -28,15 +29,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duet_proto::{ClockFault, NodeId, Present};
+use duet_proto::{ClockFault, ClockStep, ClockSteps, NodeId, Present, SMALLEST_STEP_MS};
 use serde::{Deserialize, Serialize};
 
 /// After this time, an answer says nothing about the peer's present clocks.
 const VALID_MS: u64 = 30_000;
 /// The other nodes have this long to answer a node that starts.
 const ANSWERS_MS: u64 = 1500;
+/// Nodes whose disks differ by less have stopped together.
+const STOPPED_TOGETHER_MS: u64 = 60_000;
 /// While time is corrected, it advances by one part in this many faster or slower.
-pub(super) const SLEW: u64 = 20;
+const SLEW: u64 = 20;
 /// Time is corrected for no more than this at once.
 const PAUSE_MS: u64 = 1000;
 /// How much two steady clocks may drift apart: one part in this many.
@@ -53,7 +56,7 @@ pub struct Reading {
     pub reached_ms: u64,
     /// The [lag](SharedTime::note_lag) of a node that does not know the shared time. It travels beside the other fields.
     #[serde(skip)]
-    pub lag_ms: u64,
+    pub lag_ms: i64,
 }
 
 /// Whether a node knows the shared time.
@@ -87,7 +90,7 @@ struct Sample {
     wall: i64,
     time: Option<i64>,
     reached_ms: u64,
-    lag_ms: u64,
+    lag_ms: i64,
 }
 
 /// An interval of offsets.
@@ -113,7 +116,8 @@ pub struct SharedTime {
     /// The difference to other nodes, if no majority decides who is right.
     dispute: Option<ClockFault>,
     reached_ms: u64,
-    lag_ms: u64,
+    lag_ms: i64,
+    steps: ClockSteps,
     /// An offset that the shared time has reached for certain, by the disk.
     floor: Option<i64>,
     /// The offsets on which the wall clocks of most nodes agree.
@@ -174,6 +178,7 @@ impl SharedTime {
             dispute: None,
             reached_ms: 0,
             lag_ms: 0,
+            steps: ClockSteps::default(),
             floor: None,
             agreed: None,
             last_agreed: None,
@@ -209,10 +214,41 @@ impl SharedTime {
 
     /// Notes how far the shared time is behind this node's wall clock, as the node knows from before its start.
     ///
-    /// A server boots with a clock that is three days behind, and NTP corrects the clock. The shared time catches up slowly, and
-    /// a value gets a TTL of one day meanwhile. If the time began at the wall clocks after a restart, that value would end at once.
-    pub fn note_lag(&mut self, lag_ms: u64) {
+    /// If the time began at wall clocks that were set forward by three days, a value with a TTL of one day would end at once.
+    pub fn note_lag(&mut self, lag_ms: i64) {
         self.lag_ms = lag_ms;
+    }
+
+    /// Returns the steps that give the shared time its dates.
+    #[must_use]
+    pub fn steps(&self) -> &ClockSteps {
+        &self.steps
+    }
+
+    /// Sets the steps of the catalog. If the last one begins in the future, a restore continues the time of its snapshot there.
+    pub fn set_steps(&mut self, steps: ClockSteps, steady_ms: u64) {
+        self.steps = steps;
+        if self.is_before_last_step(self.ahead, steady_ms) {
+            let begins = offset(self.steps.last().from_ms, steady_ms);
+            self.ahead = begins;
+            self.floor = Some(begins);
+        }
+    }
+
+    /// Returns the step that the catalog needs, if the wall clocks of most nodes show another date.
+    pub fn due_step(&mut self, wall_ms: u64, steady_ms: u64) -> Option<ClockStep> {
+        let offset_ms = self.lag_ms(wall_ms, steady_ms)?;
+        let from_ms = steady_ms.saturating_add_signed(self.ahead);
+        let differs = offset_ms.abs_diff(self.steps.last().offset_ms) > SMALLEST_STEP_MS;
+        let is_date = Present::is_set(from_ms.saturating_add_signed(offset_ms));
+        (differs && is_date && self.dispute.is_none()).then_some(ClockStep { from_ms, offset_ms })
+    }
+
+    /// Returns how much more than `span_ms` the time will advance in that span, because it catches up with the wall clocks.
+    pub fn gain_ms(&mut self, span_ms: u64, wall_ms: u64, steady_ms: u64) -> u64 {
+        self.now_ms(wall_ms, steady_ms);
+        let behind_ms = self.goal(offset(wall_ms, steady_ms)).saturating_sub(self.ahead).max(0).cast_unsigned();
+        if behind_ms > self.drift_ms { behind_ms.min(span_ms / SLEW) } else { 0 }
     }
 
     /// Begins the time of a node that is its whole cluster, by the same rules as when all nodes start.
@@ -222,7 +258,7 @@ impl SharedTime {
     }
 
     /// Returns how far the wall clocks of most nodes are ahead of the shared time, if they agree.
-    pub fn behind_ms(&mut self, wall_ms: u64, steady_ms: u64) -> Option<i64> {
+    pub fn lag_ms(&mut self, wall_ms: u64, steady_ms: u64) -> Option<i64> {
         self.now_ms(wall_ms, steady_ms);
         Some(self.goal_of(offset(wall_ms, steady_ms)).filter(|_| self.known)?.saturating_sub(self.ahead))
     }
@@ -231,20 +267,20 @@ impl SharedTime {
     /// at once.
     pub fn present(&mut self, wall_ms: u64, steady_ms: u64) -> Present {
         let time_ms = self.now_ms(wall_ms, steady_ms);
+        let date_ms = self.steps.date_of(time_ms);
         let Some(agreed) = self.last_agreed else {
             // A node that starts alone is behind by its downtime, which only its wall clock knows.
-            let (earlier_ms, later_ms) = (time_ms.min(wall_ms), time_ms.max(wall_ms));
             return if self.known {
-                Present::between(time_ms, wall_ms)
+                Present::between(date_ms, wall_ms)
             } else {
-                Present::between(later_ms, earlier_ms)
+                Present::between(date_ms.max(wall_ms), date_ms.min(wall_ms))
             };
         };
 
         let is_among = agreed.distance(offset(wall_ms, steady_ms)) <= self.drift_ms / 2;
         let agreed_ms = if is_among { wall_ms } else { steady_ms.saturating_add_signed(agreed.middle()) };
         match self.agreed {
-            _ if !Present::is_set(agreed_ms) => Present::between(wall_ms, time_ms),
+            _ if !Present::is_set(agreed_ms) => Present::between(wall_ms, date_ms),
             Some(_) => Present::at(agreed_ms),
             // All clocks may have been so far ahead that the nodes refuse each other. Each node must notice the correction alone.
             None => Present::between(agreed_ms, wall_ms),
@@ -384,9 +420,9 @@ impl SharedTime {
         self.last_agreed = self.agreed.or(self.last_agreed);
 
         let times = heard.iter().filter_map(|sample| Some(around(sample.time?, sample.error_ms)));
-        let times: Vec<Interval> = times.collect();
+        let times: Vec<Interval> = times.filter(|time| !self.is_before_last_step(time.high, steady_ms)).collect();
         // If the peers have several times, the one that is nearer to the wall clocks is right.
-        let near = self.agreed.map_or(self.ahead, Interval::middle);
+        let near = self.agreed.map_or(self.ahead, |agreed| self.time_at(agreed.middle()));
         if !self.known {
             if !times.is_empty() {
                 self.take_over(most_common(&times, near).1, wall);
@@ -427,6 +463,7 @@ impl SharedTime {
 
     /// Takes over the time of the peers. A wall clock that agrees with it is more exact.
     fn take_over(&mut self, time: Interval, wall: i64) {
+        let wall = self.time_at(wall);
         let agrees = time.distance(wall) == 0 || time.middle().abs_diff(wall) <= self.drift_ms / 2;
         self.ahead = if agrees { wall } else { time.middle() };
         self.known = true;
@@ -442,13 +479,18 @@ impl SharedTime {
         let reached = reached.get(majority - 1).map_or(i64::MIN, |reached_ms| offset(*reached_ms, steady_ms));
 
         // A lag is relative to one wall clock, so it counts only if that clock agrees with the others.
-        let lags =
-            heard.iter().map(|sample| (sample.wall, sample.error_ms, sample.lag_ms)).chain([(wall, 0, self.lag_ms)]);
         let agrees =
             |wall, error_ms| self.agreed.is_some_and(|all| all.distance(wall) <= self.drift_ms / 2 + error_ms);
-        let lag_ms = lags.filter(|(wall, error_ms, _)| agrees(*wall, *error_ms)).map(|(_, _, lag_ms)| lag_ms).max();
+        let others = heard.iter().filter(|sample| agrees(sample.wall, sample.error_ms));
+        let mut lags = Vec::from_iter(others.map(|sample| (sample.reached_ms, sample.lag_ms)));
+        lags.extend(agrees(wall, 0).then_some((self.reached_ms, self.lag_ms)));
 
-        self.ahead = self.goal_of(wall).unwrap_or(wall).saturating_sub_unsigned(lag_ms.unwrap_or(0)).max(reached);
+        // A node that has stopped long before the others would take their last days for downtime.
+        let latest_ms = lags.iter().map(|(reached_ms, _)| *reached_ms).max().unwrap_or(0);
+        lags.retain(|(reached_ms, _)| latest_ms - reached_ms <= STOPPED_TOGETHER_MS);
+        let lag_ms = lags.iter().map(|(_, lag_ms)| *lag_ms).max().unwrap_or(self.steps.last().offset_ms);
+
+        self.ahead = self.goal_of(wall).unwrap_or(wall).saturating_sub(lag_ms).max(reached);
         self.known = true;
         self.dispute = None;
     }
@@ -459,16 +501,29 @@ impl SharedTime {
 
     /// Returns the offset to which the shared time moves.
     fn goal(&self, wall: i64) -> i64 {
-        // Without a majority, it follows the wall clock only as far as clocks may differ anyway.
-        let close = wall.abs_diff(self.ahead) <= self.drift_ms;
-        self.goal_of(wall).unwrap_or(if close { wall } else { self.ahead })
+        let (goal, most_ms) = match self.goal_of(wall) {
+            Some(agreed) => (self.time_at(agreed), SMALLEST_STEP_MS),
+            // Without a majority, it follows the wall clock only as far as clocks may differ anyway.
+            None => (self.time_at(wall), self.drift_ms),
+        };
+        if goal.abs_diff(self.ahead) <= most_ms { goal } else { self.ahead }
     }
 
-    /// Returns the offset on which most nodes agree: this node's wall clock if it is one of them.
+    /// Returns the offset on which the wall clocks of most nodes agree: this node's wall clock if it is one of them.
     fn goal_of(&self, wall: i64) -> Option<i64> {
         let agreed = self.agreed?;
         let own = Interval::around(wall, self.drift_ms / 2);
-        Some(if agreed.overlaps(own) { wall } else { self.ahead.clamp(agreed.low, agreed.high) })
+        let date = self.ahead.saturating_add(self.steps.last().offset_ms);
+        Some(if agreed.overlaps(own) { wall } else { date.clamp(agreed.low, agreed.high) })
+    }
+
+    /// Returns the offset of the time that has a wall clock as its date.
+    fn time_at(&self, wall: i64) -> i64 {
+        wall.saturating_sub(self.steps.last().offset_ms)
+    }
+
+    fn is_before_last_step(&self, time: i64, steady_ms: u64) -> bool {
+        steady_ms.saturating_add_signed(time).saturating_add(SMALLEST_STEP_MS) < self.steps.last().from_ms
     }
 }
 
@@ -589,6 +644,16 @@ mod tests {
             self.nodes[id].time.now_ms(wall_ms, steady_ms).cast_signed() - (START_MS + self.now_ms).cast_signed()
         }
 
+        fn due_step(&mut self) -> Option<ClockStep> {
+            let (wall_ms, steady_ms) = self.clocks(0);
+            self.nodes[0].time.due_step(wall_ms, steady_ms)
+        }
+
+        fn set_step(&mut self, id: usize, step: ClockStep) {
+            let (_, steady_ms) = self.clocks(id);
+            self.nodes[id].time.set_steps(ClockSteps::default().with(step), steady_ms);
+        }
+
         fn standing(&self, id: usize) -> Standing {
             self.nodes[id].time.standing()
         }
@@ -604,10 +669,7 @@ mod tests {
                 cluster.pass(15);
                 for id in 0..3 {
                     let ahead = cluster.ahead(id);
-                    assert!(
-                        ahead.abs() <= 100 + (15_000 / SLEW).cast_signed(),
-                        "{jumps:?}: node {id} is {ahead} ms ahead"
-                    );
+                    assert!(ahead.abs() <= 110, "{jumps:?}: node {id} is {ahead} ms ahead");
                     assert_eq!(cluster.standing(id), Standing::Confirmed);
                 }
                 jumps.iter().for_each(|id| cluster.nodes[*id].wrong_ms -= by_ms);
@@ -698,15 +760,15 @@ mod tests {
         cluster.nodes.iter_mut().for_each(|node| node.wrong_ms = 0);
         cluster.pass(2);
         let (wall_ms, steady_ms) = cluster.clocks(0);
-        let lag_ms = cluster.nodes[0].time.behind_ms(wall_ms, steady_ms).unwrap();
+        let lag_ms = cluster.nodes[0].time.lag_ms(wall_ms, steady_ms).unwrap();
         let before = cluster.ahead(0);
         assert!(lag_ms > HOUR_MS - 1000);
 
         // Node 2 has a wrong clock, so its lag says nothing.
         cluster.nodes[2].wrong_ms = 50 * HOUR_MS;
         (0..3).for_each(|id| cluster.restart(id));
-        cluster.nodes[1].time.note_lag(lag_ms.cast_unsigned());
-        cluster.nodes[2].time.note_lag(51 * HOUR_MS.cast_unsigned());
+        cluster.nodes[1].time.note_lag(lag_ms);
+        cluster.nodes[2].time.note_lag(51 * HOUR_MS);
         cluster.now_ms += 600_000;
         cluster.pass(2);
         for id in 0..3 {
@@ -801,12 +863,65 @@ mod tests {
             cluster.pass(100);
             for id in 0..3 {
                 let after = cluster.ahead(id) + cluster.now_ms.cast_signed();
-                assert!((before + 94_000..=before + 96_000).contains(&after), "{before} {after}");
+                assert!((before + 99_000..=before + 100_000).contains(&after), "{before} {after}");
             }
         }
-        // At 5 %, an hour takes twenty hours.
-        cluster.pass(20 * 3600);
-        assert!((0..3).all(|id| cluster.ahead(id) == 0));
+    }
+
+    #[test]
+    fn after_a_step_the_time_follows_small_corrections_again() {
+        for wrong_ms in [HOUR_MS, -HOUR_MS] {
+            let mut cluster = Cluster::start(&[wrong_ms; 3]);
+            cluster.pass(2);
+            assert_eq!(cluster.due_step(), None);
+
+            cluster.nodes.iter_mut().for_each(|node| node.wrong_ms = 0);
+            cluster.pass(2);
+            let step = cluster.due_step().unwrap();
+            assert_eq!(step.offset_ms, -wrong_ms);
+            (0..3).for_each(|id| cluster.set_step(id, step));
+
+            cluster.nodes.iter_mut().for_each(|node| node.wrong_ms = 2000);
+            cluster.pass(45);
+            assert_eq!(cluster.due_step(), None);
+            assert!((0..3).all(|id| cluster.ahead(id) == wrong_ms + 2000));
+        }
+    }
+
+    #[test]
+    fn clocks_without_a_battery_cause_no_step() {
+        let mut cluster = Cluster::start(&[0; 3]);
+        cluster.pass(2);
+        cluster.nodes.iter_mut().for_each(|node| node.wrong_ms = -START_MS.cast_signed());
+        cluster.pass(2);
+        assert_eq!(cluster.due_step(), None);
+    }
+
+    #[test]
+    fn a_node_that_continues_the_time_of_a_snapshot_does_not_return_to_that_of_its_peers() {
+        let mut cluster = Cluster::start(&[0; 3]);
+        cluster.pass(2);
+        let from_ms = START_MS + cluster.now_ms + HOUR_MS.cast_unsigned();
+        cluster.set_step(0, ClockStep { from_ms, offset_ms: -HOUR_MS });
+        cluster.pass(3);
+        assert_eq!([0, 1].map(|id| cluster.ahead(id)), [HOUR_MS, 0]);
+    }
+
+    #[test]
+    fn the_lag_of_a_node_that_has_stopped_long_before_does_not_count() {
+        let mut cluster = Cluster::start(&[0; 3]);
+        cluster.pass(2);
+        cluster.restart(0);
+        cluster.nodes[0].up = false;
+        cluster.pass(3600);
+
+        // Node 0 takes the hour for a clock that was set. Node 2 stays down.
+        cluster.nodes[0].time.note_lag(HOUR_MS);
+        cluster.nodes[0].up = true;
+        cluster.restart(1);
+        cluster.nodes[2].up = false;
+        cluster.pass(2);
+        assert_eq!([0, 1].map(|id| cluster.ahead(id)), [0, 0]);
     }
 
     #[test]

@@ -222,12 +222,13 @@ impl Inner {
         let generation = self.state().generation.number;
         let known =
             self.cluster.borrow().as_ref().map(|cluster| KnownNodes { generation, disks: cluster.disks.clone() });
-        frame::encode(&(greeting, disk, GreetingFields { known, ..self.greeting_fields() }))
+        let earlier_starts = self.config.disk.earlier_starts.clone();
+        frame::encode(&(greeting, disk, GreetingFields { known, earlier_starts, ..self.greeting_fields() }))
     }
 
     /// Checks the greeting of a peer whose certificate names `node`.
     async fn check(&self, greeting: &[u8], node: NodeId) -> Result<Introduction, Refusal> {
-        let (theirs, disk, GreetingFields { founding, known, .. }): (Greeting, DiskGreeting, _) =
+        let (theirs, disk, GreetingFields { founding, known, earlier_starts, .. }): (Greeting, DiskGreeting, _) =
             frame::decode(greeting).map_err(|_| Refusal::Malformed)?;
         if theirs.version != PEER_VERSION {
             return Err(Refusal::Version);
@@ -256,7 +257,7 @@ impl Inner {
             return Err(Refusal::Outdated);
         }
         self.check_process(node, theirs.process).await?;
-        let start = self.check_disk(node, theirs.process, disk)?;
+        let start = self.check_disk(node, theirs.process, disk, &earlier_starts)?;
         if let Some(refusal) = known.and_then(|known| self.divergence(node, &start, &known)) {
             if self.state().refused.insert(node, refusal) != Some(refusal) {
                 tracing::error!(peer = %node, "the catalog of a node lacks this node, so the node is refused");
@@ -294,24 +295,36 @@ impl Inner {
 
     /// Learns the positions that a peer knows, and refuses the peer if its disk has gone back in
     /// time. The positions may also show that of another peer, or of this node.
-    fn check_disk(&self, node: NodeId, process: Process, theirs: DiskGreeting) -> Result<Beginning, Refusal> {
+    fn check_disk(
+        &self,
+        node: NodeId,
+        process: Process,
+        theirs: DiskGreeting,
+        earlier_starts: &[(Process, u64)],
+    ) -> Result<Beginning, Refusal> {
         let DiskGreeting { disk, opened, registered, known } = theirs;
         let start = Beginning { disk, process, opened, registered };
-        let is_superseded = self.is_superseded.get().is_some_and(|is_superseded| is_superseded(node, disk, process));
-        if is_superseded && registered && !self.start().registered {
-            return Err(self.note_other_history(node));
-        }
-        if is_superseded && !registered {
-            if self.state().refused.insert(node, Refusal::Behind).is_none() {
-                tracing::error!(
-                    peer = %node, boot = %process.boot,
-                    "the disk of a node lacks a start that the catalog has, so the node is refused"
-                );
+        let is_registered = self.start().registered;
+        if self.has_other_history(node, &start, earlier_starts) {
+            if registered && !is_registered {
+                return Err(self.note_other_history(node));
             }
-            return Err(Refusal::Behind);
+            if !registered {
+                if self.state().refused.insert(node, Refusal::Behind).is_none() {
+                    tracing::error!(
+                        peer = %node, boot = %process.boot,
+                        "the disk of a node lacks a start or data that the node had stored before, so the node is refused"
+                    );
+                }
+                return Err(Refusal::Behind);
+            }
         }
+
         let mut disks = self.disks();
-        known.into_iter().for_each(|position| disks.note(position));
+        // A node that starts must not end a majority that has run on without it. It ends itself then.
+        if registered || !is_registered {
+            known.into_iter().for_each(|position| disks.note(position));
+        }
         if disks.lost(self.config.me, &self.start()).is_some() {
             self.learn_from_refusal(Refusal::Behind);
             return Err(Refusal::Stopping);
@@ -333,10 +346,25 @@ impl Inner {
                 peer.links.iter().for_each(|link| Refusal::Behind.close(&link.connection));
             }
         }
-        if disks.lost(node, &start).is_some() { Err(Refusal::Behind) } else { Ok(start) }
+        let is_behind = disks.lost(node, &start).is_some() || disks.contradict(node, disk, earlier_starts);
+        if is_behind { Err(Refusal::Behind) } else { Ok(start) }
     }
 
-    /// Refuses a peer that has registered a start which this node's catalog contradicts.
+    /// Returns whether the catalog or the known positions contradict a start of a peer, or one of its earlier starts.
+    fn has_other_history(&self, node: NodeId, start: &Beginning, earlier_starts: &[(Process, u64)]) -> bool {
+        let known_boot = self.cluster.borrow().as_ref().and_then(|cluster| cluster.boots.get(&node).copied());
+        let earlier = earlier_starts.iter().map(|(process, _)| *process);
+        let mut processes = earlier.filter(|process| Some(process.boot) == known_boot).chain([start.process]);
+        if let Some(is_superseded) = self.is_superseded.get()
+            && processes.any(|process| is_superseded(node, start.disk, process))
+        {
+            return true;
+        }
+        let disks = self.disks();
+        disks.lost(node, start).is_some() || disks.contradict(node, start.disk, earlier_starts)
+    }
+
+    /// Refuses a peer that has registered a start from another history.
     ///
     /// Nodes 2 and 3 return to earlier disks while node 1 is off, and continue as a majority. If node 1 joined them, their logs
     /// would have different entries at equal positions. So node 1 ends as soon as it has met most nodes like that.
@@ -347,7 +375,7 @@ impl Inner {
             tracing::error!(peer = %node, "a node has continued from an earlier disk, so the node is refused");
         }
         if state.refused.values().filter(|refusal| **refusal == Refusal::Diverged).count() > nodes / 2 {
-            self.verdict.outvoted.send_replace(true);
+            self.verdict.outvoted.set(()).ok();
         }
         Refusal::Diverged
     }

@@ -13,8 +13,9 @@
 //! that was synced. So each node tells its peers how far its log is synced, before every message
 //! that may depend on it. A node that starts tells them where its log began this time. If another
 //! process of the node had synced more, they refuse the node. They pass on what they know in each
-//! greeting, so it outlives the restart of any of them. It is kept in memory only: a whole cluster
-//! can be restored together.
+//! greeting, and save it from time to time, so it outlives the restart of all of them.
+//!
+//! A node that has run on from an old disk soon passes the lost position. So it also tells where each of its earlier starts has ended.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,7 @@ pub(super) struct Beginning {
 
 /// The position up to which a process of a node has synced its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Position {
+pub struct Position {
     pub(super) node: NodeId,
     pub(super) disk: DiskId,
     pub(super) process: Process,
@@ -47,6 +48,14 @@ pub(super) struct Position {
 /// process is compared with the others only.
 #[derive(Debug, Default)]
 pub(super) struct Disks(BTreeMap<(NodeId, DiskId), Vec<(Process, u64)>>);
+
+impl FromIterator<Position> for Disks {
+    fn from_iter<I: IntoIterator<Item = Position>>(positions: I) -> Disks {
+        let mut disks = Disks::default();
+        positions.into_iter().for_each(|position| disks.note(position));
+        disks
+    }
+}
 
 impl Disks {
     /// Records a position.
@@ -81,6 +90,12 @@ impl Disks {
             *process != start.process && (process.boot < start.process.boot || !start.registered)
         });
         others.map(|(_, synced)| *synced).find(|synced| *synced > start.opened)
+    }
+
+    /// Returns whether an earlier start of a node has synced more than its disk remembers.
+    pub(super) fn contradict(&self, node: NodeId, disk: DiskId, earlier_starts: &[(Process, u64)]) -> bool {
+        let mut known = self.0.get(&(node, disk)).into_iter().flatten();
+        known.any(|(process, synced)| earlier_starts.iter().any(|(start, ended)| start == process && ended < synced))
     }
 }
 
@@ -117,6 +132,15 @@ mod tests {
         assert_eq!(disks.lost(NodeId(4), &start(process(5, 2), 0)), None);
         let other = Beginning { disk: DiskId(8), ..start(process(1, 2), 0) };
         assert_eq!(disks.lost(NODE, &other), None, "the catalog knows the disks of the nodes");
+    }
+
+    #[test]
+    fn a_restored_disk_is_noticed_after_further_starts() {
+        let mut disks = Disks::default();
+        note(&mut disks, process(4, 1), 100);
+        assert!(!disks.contradict(NODE, DISK, &[(process(4, 1), 100), (process(5, 2), 900)]));
+        assert!(disks.contradict(NODE, DISK, &[(process(4, 1), 99), (process(5, 2), 900)]));
+        assert!(!disks.contradict(NODE, DISK, &[(process(4, 7), 99)]), "the position is that of a refused copy");
     }
 
     #[test]

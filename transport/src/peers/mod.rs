@@ -37,6 +37,7 @@ use tokio::{
 };
 
 pub(crate) use self::dial::PeerTls;
+pub use self::disks::Position;
 use self::{
     disks::{Beginning, Disks},
     link::Peer,
@@ -218,6 +219,7 @@ impl Peers {
         Peers(Arc::new(Inner {
             state: Mutex::new(State { generation: config.disk.generation.clone(), ..State::default() }),
             cluster: watch::Sender::new(config.disk.cluster.clone()),
+            disks: Mutex::new(config.disk.known.iter().copied().collect()),
             config,
             resolver,
             incoming,
@@ -230,7 +232,6 @@ impl Peers {
             verdict: Verdict::new(),
             registered: AtomicBool::new(false),
             is_superseded: OnceLock::new(),
-            disks: Mutex::default(),
             distances: Arc::default(),
         }))
     }
@@ -284,37 +285,35 @@ impl Peers {
 
     /// Waits until a peer refuses this node because another process with its identity is running.
     pub async fn copied(&self) {
-        if self.0.verdict.copied.subscribe().wait_for(|copied| *copied).await.is_err() {
-            std::future::pending().await
-        }
+        self.0.verdict.copied.wait().await;
     }
 
     /// Waits until it turns out that the disk of this node has gone back in time: it lacks data that
     /// the node had stored before.
     pub async fn behind(&self) {
-        if self.0.verdict.behind.subscribe().wait_for(|behind| *behind).await.is_err() {
-            std::future::pending().await
-        }
+        self.0.verdict.behind.wait().await;
     }
 
     /// Waits until a peer refuses this node because it was removed or declared lost.
     pub async fn lost(&self) {
-        if self.0.verdict.lost.subscribe().wait_for(|lost| *lost).await.is_err() {
-            std::future::pending().await
-        }
+        self.0.verdict.lost.wait().await;
     }
 
     /// Waits until it turns out that most nodes have gone back in time, and have continued without this node.
     pub async fn outvoted(&self) {
-        if self.0.verdict.outvoted.subscribe().wait_for(|outvoted| *outvoted).await.is_err() {
-            std::future::pending().await
-        }
+        self.0.verdict.outvoted.wait().await;
     }
 
     /// Returns whether a peer disputes that this process is its node. It must then serve no requests.
     #[must_use]
     pub fn is_doubted(&self) -> bool {
         self.0.verdict.is_doubted()
+    }
+
+    /// Returns the known positions of all disks, for the next start of this node.
+    #[must_use]
+    pub fn positions(&self) -> Vec<Position> {
+        self.0.disks().positions()
     }
 
     /// Returns the generation of the cluster.

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{sync::watch, time::Instant};
+use tokio::{sync::SetOnce, time::Instant};
 
 use crate::Refusal;
 
@@ -15,13 +15,13 @@ const DOUBT_TIME: Duration = Duration::from_secs(2);
 /// The refusals by peers that concern the node itself.
 pub(super) struct Verdict {
     /// Whether a peer knows another process with the identity of this node.
-    pub(super) copied: watch::Sender<bool>,
+    pub(super) copied: SetOnce<()>,
     /// Whether this node's disk has gone back in time.
-    pub(super) behind: watch::Sender<bool>,
+    pub(super) behind: SetOnce<()>,
     /// Whether a peer has continued without this node.
-    pub(super) lost: watch::Sender<bool>,
+    pub(super) lost: SetOnce<()>,
     /// Whether most nodes have gone back in time, and have continued without this node.
-    pub(super) outvoted: watch::Sender<bool>,
+    pub(super) outvoted: SetOnce<()>,
     began: Instant,
     /// The end of the last doubt, in milliseconds since `began`. Each request reads it.
     doubted_until_ms: AtomicU64,
@@ -29,7 +29,7 @@ pub(super) struct Verdict {
 
 impl Verdict {
     pub(super) fn new() -> Verdict {
-        let flag = watch::Sender::default;
+        let flag = SetOnce::new;
         Verdict {
             copied: flag(),
             behind: flag(),
@@ -55,7 +55,7 @@ impl Verdict {
         // The node needs some time to stop, and must acknowledge nothing meanwhile.
         self.doubted_until_ms.fetch_max(until_ms, Relaxed);
         if let Some(flag) = flag {
-            flag.send_replace(true);
+            flag.set(()).ok();
         }
     }
 

@@ -66,24 +66,25 @@ struct Side {
 }
 
 impl Side {
-    fn new(key: &Bytes, write: ConflictWrite) -> Side {
+    fn new(namespace: &duet_client::Namespace, key: &Bytes, write: ConflictWrite) -> Side {
         let key = key.clone();
         let node = write.node().0;
         let entry = match write.element {
-            Some((kind, name)) => Row::element(Element { key, kind, name }, write.value, write.stamp),
-            None => Row::plain(key, write.value, write.stamp),
+            Some((kind, name)) => Row::element(namespace, Element { key, kind, name }, write.value, write.stamp),
+            None => Row::plain(namespace, key, write.value, write.stamp),
         };
         Side { entry: Row { expires_ms: write.deadline_ms, ..entry }, node, truncated: write.truncated }
     }
 }
 
 pub(crate) async fn list(call: &Call) -> Answer {
+    let namespace = call.namespace()?;
     let describe = |duet_client::Conflict { id, key, cause, found_ms, loser, winner, .. }| Conflict {
         id: id.to_string(),
         cause,
         found_ms,
-        loser: Side::new(&key, loser),
-        winner: Side::new(&key, winner),
+        loser: Side::new(namespace, &key, loser),
+        winner: Side::new(namespace, &key, winner),
         key: Text(key),
     };
     // A client follows the list by asking again, which must not transfer its values each time.
@@ -92,7 +93,7 @@ pub(crate) async fn list(call: &Call) -> Answer {
     if !known.is_empty() && call.has_cached(&tag)? && is_unchanged(call, known).await? {
         return Ok(([(ETAG, tag)], StatusCode::NOT_MODIFIED).into_response());
     }
-    let mut conflicts = call.namespace()?.conflicts(call.range()?);
+    let mut conflicts = namespace.conflicts(call.range()?);
     let mut listed = Vec::new();
     while let Some(conflict) = conflicts.next().await {
         listed.push(conflict?);
@@ -109,7 +110,7 @@ pub(crate) async fn list(call: &Call) -> Answer {
 }
 
 pub(crate) async fn put_back(call: &Call) -> Answer {
-    written(call.namespace()?.put_back(&find(call).await?, expectation(call)?).await?)
+    written(call.namespace()?, call.namespace()?.put_back(&find(call).await?, expectation(call)?).await?)
 }
 
 pub(crate) async fn dismiss(call: &Call) -> Answer {

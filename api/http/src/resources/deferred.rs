@@ -198,7 +198,7 @@ pub(crate) async fn run_again(call: &Call) -> Answer {
             let detail = "the condition of the write does not hold, so it stays listed as refused";
             Err(Problem::new(StatusCode::PRECONDITION_FAILED, error.code(), detail))
         }
-        done => written(done?.stamp),
+        done => written(call.namespace()?, done?.stamp),
     }
 }
 

@@ -69,7 +69,7 @@ pub(crate) async fn versions(call: &Call) -> Answer {
         bytes += entry.key.len() + entry.value.len();
         page.entries.push(Row {
             revision: known.revisions.map(|it| it.changed.to_string()),
-            ..Row::plain(entry.key, Some(entry.value), entry.stamp)
+            ..Row::plain(call.namespace()?, entry.key, Some(entry.value), entry.stamp)
         });
         revision = match known.revisions {
             Some(known) if known.created < known.changed => Some(known.changed - 1),

@@ -31,9 +31,9 @@ pub(crate) async fn get(call: &Call) -> Answer {
     }
     // A waiting write changes the value, but gives it no new version.
     if call.has_cached(&tag)? && !call.flag("deferred")? {
-        return versioned(entry.stamp, attributes, StatusCode::NOT_MODIFIED);
+        return versioned(call.namespace()?, entry.stamp, attributes, StatusCode::NOT_MODIFIED);
     }
-    versioned(entry.stamp, attributes, entry.value)
+    versioned(call.namespace()?, entry.stamp, attributes, entry.value)
 }
 
 pub(crate) async fn put(call: &Call) -> Answer {
@@ -44,15 +44,17 @@ pub(crate) async fn put(call: &Call) -> Answer {
         Box::pin(keeping_lifetime(call, key.clone(), value)).await?
     } else {
         match lifetime(call.parsed("ttl")?, call.parsed("lease")?)? {
-            Lifetime::Unlimited => return written(change(call, Mutation::put(key, value), expect).await?),
+            Lifetime::Unlimited => {
+                return written(call.namespace()?, change(call, Mutation::put(key, value), expect).await?);
+            }
             lifetime => vec![Action::Put { key: key.clone(), value, lifetime }],
         }
     };
-    let Some(expect) = expect else { return written(call.batch(actions).await?.stamp) };
+    let Some(expect) = expect else { return written(call.namespace()?, call.batch(actions).await?.stamp) };
     let look = Action::Read { range: KeyRange::key(key.clone()), limit: 1, keys_only: true };
     let done = call.batch(branch(key, expect, actions, look)).await?;
     match done.results.last() {
-        Some(ActionResult::Put) => written(done.stamp),
+        Some(ActionResult::Put) => written(call.namespace()?, done.stamp),
         other => Err(Error::CompareFailed { found: first(other).map(|(entry, _)| entry.stamp) }.into()),
     }
 }

@@ -61,18 +61,23 @@ pub(crate) async fn keys(call: &Call) -> Answer {
     // Every release has this list, and its cursor is the last key.
     let rest = rest.and_then(|rest| cursor.map_or(Some(rest.clone()), |last| rest.after(&last)));
     let Some(rest) = rest else { return document(Page::default()) };
-    let (found, next) = call.namespace()?.scan_page(rest, limit, None).await?;
-    let rows =
-        found.into_iter().map(|entry| Row::plain(entry.key, (!limit.keys_only).then_some(entry.value), entry.stamp));
+    let namespace = call.namespace()?;
+    let (found, next) = namespace.scan_page(rest, limit, None).await?;
+    let rows = found
+        .into_iter()
+        .map(|entry| Row::plain(namespace, entry.key, (!limit.keys_only).then_some(entry.value), entry.stamp));
     document(Page::new(rows, next.map(|next| next.last)))
 }
 
 async fn listed(call: &Call, scan: &KeyScan, range: Option<KeyRange>) -> Answer {
     let KeyPage { lines, rest, .. } = key_page(call, scan, range).await?;
+    let namespace = call.namespace()?;
     let row = |line| match line {
-        Listed::Entry(entry) => Row::plain(entry.key, (!scan.limit.keys_only).then_some(entry.value), entry.stamp),
-        Listed::Typed(item) if scan.limit.keys_only => Row { value: None, ..Row::item(item) },
-        Listed::Typed(item) => Row::item(item),
+        Listed::Entry(entry) => {
+            Row::plain(namespace, entry.key, (!scan.limit.keys_only).then_some(entry.value), entry.stamp)
+        }
+        Listed::Typed(item) if scan.limit.keys_only => Row { value: None, ..Row::item(namespace, item) },
+        Listed::Typed(item) => Row::item(namespace, item),
         folder => Row { key: Text(folder.key().clone()), kind: Some("folder"), ..Row::default() },
     };
     let bound = rest.and_then(|rest| if scan.reverse { rest.end } else { Some(rest.start) });
@@ -134,7 +139,8 @@ pub(super) async fn page_of_elements(call: &Call, range: KeyRange, kind: Option<
         true => Row { key: row.key, kind: row.kind, expires_ms: row.expires_ms, ..Row::default() },
         false => row,
     };
-    Ok(Page::new(items.into_iter().map(Row::item).map(shorten), next))
+    let namespace = call.namespace()?;
+    Ok(Page::new(items.into_iter().map(|item| Row::item(namespace, item)).map(shorten), next))
 }
 
 pub(super) async fn items(call: &Call, scan: ItemScan) -> Result<ItemPage, Problem> {

@@ -57,7 +57,7 @@ pub(crate) async fn get(call: &Call) -> Answer {
     };
     let (stamp, expiry, value) = found.ok_or_else(|| Problem::not_found(name))?;
     let as_text = (kind == Kind::Counter).then_some([(CONTENT_TYPE, "text/plain")]);
-    versioned(stamp, Attributes { expiry, revisions: None }, (as_text, value))
+    versioned(call.namespace()?, stamp, Attributes { expiry, revisions: None }, (as_text, value))
 }
 
 /// Sets a counter or a field, or adds a member.
@@ -68,7 +68,7 @@ pub(crate) async fn put(call: &Call) -> Answer {
         _ => call.body.bytes.clone(),
     };
     let done = call.batch(with_lifetime(call, [TypedAction::Put(element, value)])?).await?;
-    written(done.stamp)
+    written(call.namespace()?, done.stamp)
 }
 
 /// Adds to a number. The answer has the sum, and the end of the value.
@@ -83,9 +83,9 @@ pub(crate) async fn add(call: &Call) -> Answer {
     let done = call.batch(actions).await?;
     let (sum, before) = first(done.results.first()).ok_or_else(Problem::unexpected)?;
     // An eventual batch takes time, so a window can end between the addition and the read.
-    let ended = Attributes { expiry: Some(Expiry::At(done.stamp.hlc.millis())), ..before };
+    let ended = Attributes { expiry: Some(Expiry::At(call.namespace()?.written_ms(done.stamp))), ..before };
     let known = first(done.results.last()).map_or(ended, |(_, after)| after);
-    versioned(sum.stamp, known, ([(CONTENT_TYPE, "text/plain")], sum.value))
+    versioned(call.namespace()?, sum.stamp, known, ([(CONTENT_TYPE, "text/plain")], sum.value))
 }
 
 /// Adds a member, and tells whether it is new.

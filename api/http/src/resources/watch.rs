@@ -82,7 +82,7 @@ impl Events {
     /// Returns an event. Of those that have arrived together, only the last one has an id.
     fn text(&mut self, event: Event) -> String {
         let cursor = self.changes.cursor().filter(|now| event == Event::Progress || self.sent.as_ref() != Some(now));
-        let (name, row) = describe(event);
+        let (name, row) = describe(&self.namespace, event);
         // JSON escapes the line ends of keys and values.
         let data = row.and_then(|row| serde_json::to_string(&row).ok());
         let mut text = format!("event: {name}\ndata: {}\n", data.as_deref().unwrap_or("{}"));
@@ -100,11 +100,11 @@ impl Events {
 }
 
 /// Returns the name and the data of an event.
-fn describe(event: Event) -> (&'static str, Option<Row>) {
+fn describe(namespace: &Namespace, event: Event) -> (&'static str, Option<Row>) {
     let name = |exists| if exists { "put" } else { "delete" };
     let (name, revision, row) = match event {
-        Event::Present(entry) => ("present", 0, Row::plain(entry.key, Some(entry.value), entry.stamp)),
-        Event::PresentItem(item) => ("present", 0, Row::item(item)),
+        Event::Present(entry) => ("present", 0, Row::plain(namespace, entry.key, Some(entry.value), entry.stamp)),
+        Event::PresentItem(item) => ("present", 0, Row::item(namespace, item)),
         Event::Changed(change) => (
             name(change.value.is_some()),
             change.revision,
@@ -112,12 +112,14 @@ fn describe(event: Event) -> (&'static str, Option<Row>) {
                 previous: change.previous.map(Text),
                 expired: change.expired.then_some(true),
                 expires_ms: expires_ms(change.attributes),
-                ..Row::plain(change.key, change.value, change.stamp)
+                ..Row::plain(namespace, change.key, change.value, change.stamp)
             },
         ),
-        Event::ElementChanged(change) => {
-            (name(change.value.is_some()), change.revision, Row::element(change.element, change.value, change.stamp))
-        }
+        Event::ElementChanged(change) => (
+            name(change.value.is_some()),
+            change.revision,
+            Row::element(namespace, change.element, change.value, change.stamp),
+        ),
         Event::Cleared(cleared) => ("cleared", cleared.revision, Row { key: Text(cleared.key), ..Row::default() }),
         Event::Complete => return ("complete", None),
         Event::Restarted => return ("restarted", None),

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use duet_proto::{NamespaceName, NodeId, NodeReport, Problem, ProblemKind, QuorumHealth, Topology, readable::span};
+use duet_proto::{
+    NamespaceName, NodeId, NodeReport, Problem, ProblemKind, QuorumHealth, Topology,
+    readable::{clock_change, moment, span},
+};
 
 use super::Report;
 use crate::{Reports, collect::newest, statuses};
@@ -51,6 +54,7 @@ pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) ->
         let age = span((now.as_millis() as u64).saturating_sub(time_ms));
         cluster.notes.push(format!("the last complete snapshot is {age} old"));
     }
+    cluster.notes.extend(newest(reports).into_iter().flat_map(|report| clock_notes(report, now.as_millis() as u64)));
     let lacks_quorum = cluster.namespaces.iter().any(|row| row.quorum == QuorumHealth::Lost);
     if lacks_quorum && cluster.nodes.iter().any(|node| !node.reachable) {
         cluster.notes.push("start the missing nodes; if they are lost for good, see: duet recover --help".into());
@@ -67,6 +71,26 @@ pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) ->
         show_only_level(&mut cluster, reports);
     }
     cluster
+}
+
+/// Returns the signs that the clocks of all nodes are wrong together. No node can notice that itself.
+fn clock_notes(report: &NodeReport, own_ms: u64) -> Vec<String> {
+    const MINUTE_MS: u64 = 60_000;
+    const DAY_MS: u64 = 86_400_000;
+
+    let Some(date_ms) = report.date_ms else { return Vec::new() };
+    let mut notes = Vec::new();
+    if let Some((set_ms, by_ms)) = report.clock_change.filter(|(set_ms, _)| date_ms < set_ms.saturating_add(DAY_MS)) {
+        notes.push(format!("at {} UTC, the clocks of most nodes were set {}", moment(set_ms), clock_change(by_ms)));
+    }
+    if date_ms.abs_diff(own_ms) > MINUTE_MS {
+        let side = if date_ms > own_ms { "ahead of" } else { "behind" };
+        let by = span(date_ms.abs_diff(own_ms));
+        notes.push(format!(
+            "the clocks of the cluster are {by} {side} this machine's; check chrony or systemd-timesyncd"
+        ));
+    }
+    notes
 }
 
 /// Returns whether a node keeps its replicas closed until the feature level has risen.

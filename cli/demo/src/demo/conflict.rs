@@ -13,7 +13,7 @@ pub(super) async fn put_back(carts: &Namespace, key: Bytes, expected: &mut Ledge
     let conflict =
         listed.ok().flatten().ok_or_else(|| Failure::failed("a write has lost, but no conflict is listed"))??;
     detail(&format!("the writes that have lost are kept; one of `duet conflicts {}`:", carts.name()));
-    describe(&conflict).lines().for_each(|line| detail(&format!("  {line}")));
+    describe(carts, &conflict).lines().for_each(|line| detail(&format!("  {line}")));
     let stamp = carts.put_back(&conflict, None).await?;
     let value = carts.get(key.clone()).await?.map(|found| found.value).unwrap_or_default();
     detail(&format!("after --put-back, {} is \"{}\" again", escape(&key), escape(&value)));

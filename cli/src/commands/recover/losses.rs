@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use duet_command::output::{count, moment, table};
 use duet_proto::{
-    Mode, NamespaceId, NamespaceName, NodeId, Phase, origin,
+    ClockSteps, Mode, NamespaceId, NamespaceName, NodeId, Phase, origin,
     recovery::{Generation, Replica, SurveyedNamespace},
 };
 use duet_recovery::Survey;
@@ -22,6 +22,8 @@ pub(super) struct Losses {
     namespaces: Vec<Affected>,
     /// The namespaces that accept deferred writes. The survivors cannot know which writes wait on a lost node.
     pub(super) deferred: Vec<NamespaceName>,
+    #[serde(skip)]
+    steps: ClockSteps,
 }
 
 #[derive(Serialize)]
@@ -55,7 +57,7 @@ enum Loss {
 }
 
 impl Losses {
-    pub(super) fn new(survey: &Survey, generation: &Generation, lost: BTreeSet<NodeId>) -> Losses {
+    pub(super) fn new(survey: &Survey, generation: &Generation, lost: BTreeSet<NodeId>, steps: ClockSteps) -> Losses {
         let is_affected = |entry: &&SurveyedNamespace| {
             entry.info.phase != Phase::Deleting && entry.involved.iter().any(|node| generation.is_lost(*node))
         };
@@ -65,7 +67,7 @@ impl Losses {
                 .namespaces
                 .values()
                 .filter(is_affected)
-                .map(|entry| Affected::new(survey, generation, entry)),
+                .map(|entry| Affected::new(survey, generation, entry, &steps)),
         );
         // The worst ones are last, where a terminal still shows them.
         namespaces.sort_by_key(|one| (one.loss, one.name.clone()));
@@ -76,6 +78,7 @@ impl Losses {
             recovered: false,
             namespaces,
             deferred: Vec::new(),
+            steps,
         }
     }
 
@@ -118,7 +121,7 @@ impl Losses {
         one.loss = Loss::LatestWrites;
         one.replicas = outdated.nodes;
         one.keys = outdated.keys;
-        one.safe_until_ms = Some(outdated.time_ms).filter(|ms| *ms > 0);
+        one.safe_until_ms = Some(outdated.time_ms).filter(|ms| *ms > 0).map(|ms| self.steps.date_of(ms));
     }
 
     /// Notes the result.
@@ -159,7 +162,7 @@ impl Losses {
 }
 
 impl Affected {
-    fn new(survey: &Survey, generation: &Generation, entry: &SurveyedNamespace) -> Affected {
+    fn new(survey: &Survey, generation: &Generation, entry: &SurveyedNamespace, steps: &ClockSteps) -> Affected {
         let info = &entry.info;
         let copies = survey.copies(entry);
         let logs = survey.logs(entry);
@@ -204,7 +207,7 @@ impl Affected {
             replicas: copies.whole,
             keys: keys.max().unwrap_or(0),
             loss,
-            safe_until_ms: safe_until.map(|hlc| hlc.millis()).filter(|ms| *ms > 0),
+            safe_until_ms: safe_until.map(|hlc| hlc.millis()).filter(|ms| *ms > 0).map(|ms| steps.date_of(ms)),
             aborts_switch: (info.mode, info.phase) == (Mode::Eventual, Phase::Switching),
             from_fallback: false,
             late_writes: entry.owed.iter().any(|node| generation.is_lost(*node)),

@@ -54,7 +54,7 @@ pub(super) async fn run(client: &Client, args: &Recover, printer: Printer) -> Re
         return Err(Failure::usage(why));
     }
     let generation = survey.next_generation();
-    let mut losses = Losses::new(&survey, &generation, lost);
+    let mut losses = Losses::new(&survey, &generation, lost, client.routing().clock_steps());
     inspect_fallbacks(client, &survey, &mut losses).await;
     let survivors = Vec::from_iter(survey.0.keys().copied());
     losses.deferred = collect::deferring(&collect::reports_of(client, &survivors).await);

@@ -17,7 +17,7 @@ use duet_proto::{
     founding::Founding,
     snapshot::{Header, SavedNamespace, Supplement},
 };
-use duet_snapshot::{Error, Frame, Reader};
+use duet_snapshot::{Error, Frame, Reader, block::Deadlines};
 
 use crate::args::SaveSnapshot;
 
@@ -46,9 +46,9 @@ impl Input {
         self.reader.read().map_err(failed(&self.path))
     }
 
-    /// The same within a namespace that is restored at `time_ms`.
-    pub(super) fn read_for_restore(&mut self, time_ms: u64) -> Result<Frame, Failure> {
-        self.reader.read_for_restore(time_ms).map_err(failed(&self.path))
+    /// The same within a namespace that is restored.
+    pub(super) fn read_for_restore(&mut self, deadlines: Deadlines) -> Result<Frame, Failure> {
+        self.reader.read_for_restore(deadlines).map_err(failed(&self.path))
     }
 
     /// Reads up to the beginning of the next namespace. Returns `None` if the file has ended, and is whole.

@@ -4,6 +4,7 @@ mod files;
 mod reservation;
 mod restore;
 mod save;
+mod saved_time;
 mod source;
 mod sources;
 

@@ -16,10 +16,11 @@ use duet_proto::{
 use duet_report::text::some_of;
 use duet_routing::Routed;
 use duet_snapshot::Frame;
+use duet_snapshot::block::Deadlines;
 use futures::future::join_all;
 use tokio::task::JoinSet;
 
-use super::{Input, Listing, Reservation, ask, patient, unexpected, warn_if_incomplete};
+use super::{Input, Listing, Reservation, ask, patient, saved_time::SavedTime, unexpected, warn_if_incomplete};
 use crate::{
     args::RestoreSnapshot,
     continuity::{accept_deferred, can_fix_replicas, protect},
@@ -57,7 +58,9 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
         return Err(Failure { message, ..Error::NamespaceExists { name: (*name).clone() }.into() });
     }
     let is_foreign = !taken.is_empty() && is_of_another_cluster(client, &header, input.supplement()).await?;
+    let time = SavedTime::align(client, &header, input.supplement(), args.ignore_time).await?;
     let mut restorer = Restorer {
+        time,
         is_foreign,
         client,
         admin,
@@ -103,6 +106,7 @@ struct Restorer<'a> {
     admin: Admin,
     args: &'a RestoreSnapshot,
     header: &'a Header,
+    time: SavedTime,
     existing: BTreeMap<NamespaceName, NamespaceInfo>,
     /// Whether the file comes from another cluster, whose revisions mean other changes.
     is_foreign: bool,
@@ -258,7 +262,8 @@ impl Restorer<'_> {
         input: &mut Input,
     ) -> Result<Option<Contents>, Failure> {
         let began_ms = self.reservations.last().ok_or_else(unexpected)?.began_ms();
-        let mut frame = input.read_for_restore(began_ms)?;
+        let deadlines = Deadlines { provisional_from_ms: began_ms, shift_ms: self.time.shift_ms };
+        let mut frame = input.read_for_restore(deadlines)?;
         let mut number = 0;
         while let Frame::Block(block) = frame {
             let mut sending = JoinSet::new();
@@ -267,7 +272,7 @@ impl Restorer<'_> {
                 let load = SnapshotRequest::Load { id, number, block: block.clone() };
                 sending.spawn(async move { ask(&admin, Some(node), load).await.err().map(|error| (node, error)) });
             }
-            frame = input.read_for_restore(began_ms)?;
+            frame = input.read_for_restore(deadlines)?;
             number += 1;
             for (node, error) in sending.join_all().await.into_iter().flatten() {
                 say(format!("continuing without node {node}: {error}"));
@@ -287,7 +292,7 @@ impl Restorer<'_> {
         if let Some(id) = self.reservations.last_mut().and_then(Reservation::take_further) {
             return Ok(id);
         }
-        let saved_ms = if self.args.ignore_time { 0 } else { self.header.time_ms };
+        let saved_ms = self.time.awaited_ms;
         let reservation = Reservation::begin(self.client, self.count, self.header.last_timestamp, saved_ms).await?;
         let first = reservation.first;
         self.reservations.push(reservation);

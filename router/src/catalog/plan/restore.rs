@@ -10,7 +10,7 @@ use duet_proto::{
     readable::span,
     recovery::Recovered,
     revision,
-    snapshot::{Header, Publication, Replication, SavedNamespace, SavedTimeline},
+    snapshot::{AHEAD_MS, Header, Publication, Replication, SavedNamespace, SavedTimeline},
 };
 
 use super::{
@@ -19,16 +19,15 @@ use super::{
 };
 use crate::catalog::{Base, Counters, Entry, Extension, Key, NamespaceRecord, Reservation, Restored, View};
 
-/// The saved time can advance that of the cluster, so it may be only this far ahead, in milliseconds.
-const AHEAD_MS: u64 = 60_000;
 /// The time by which the lock tokens of a replaced namespace may be ahead of this clock, in milliseconds.
 const OVERLAP_MS: u64 = 2000;
 
 /// Plans the note that a snapshot is complete.
-pub(crate) fn note_saved(view: &View, time_ms: u64) -> Plan {
+pub(crate) fn note_saved(view: &View, saved_ms: u64, today_ms: u64) -> Plan {
+    let time_ms = saved_ms.min(today_ms);
     let plan = Plan::new(Goal::Done);
     let last = view.last_snapshot.as_ref();
-    let is_new = last.is_none_or(|last| *last.record < time_ms);
+    let is_new = last.is_none_or(|last| !(time_ms..=today_ms).contains(&*last.record));
     if is_new { plan.replace(Key::LastSnapshot, last, &time_ms) } else { plan }
 }
 
@@ -77,7 +76,8 @@ pub(crate) fn check_time(saved_ms: u64, last: Hlc, now_ms: u64) -> Result<(), Er
     match saved_ms.saturating_sub(now_ms) {
         ..=AHEAD_MS => Ok(()),
         ahead => Err(invalid(format!(
-            "the snapshot is {} ahead of the time of this cluster; correct the clocks, wait, or add --ignore-time",
+            "the snapshot is {} ahead of the time of this cluster; correct the clocks, wait, or add --ignore-time, \
+             which lengthens TTLs by that much unless the cluster has no namespace",
             span(ahead)
         ))),
     }

@@ -82,12 +82,50 @@ fn the_clock_of_a_single_node_leaves_no_trace() -> Result<()> {
         a.kill();
         a.set_clock(ahead_s)?;
         a.start()?;
-        a.await_problem("the time of the cluster, like most clocks")?;
+        a.await_status("the clock is named", |status| {
+            ["problems", "notes"].iter().any(|list| status[list].to_string().contains("clock"))
+        })?;
         ensure!(a.run("duet get logins ada")? == "x");
 
         a.set_clock(0)?;
         a.await_status("the node is healthy", |status| status["healthy"] == true)?;
         until("HTTPS", || Ok(a.run(HTTPS).is_ok()))?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "make test-all: takes long"]
+fn a_cluster_from_a_wrong_clock_gets_right_dates_and_its_snapshot_keeps_them() -> Result<()> {
+    for wrong_s in [60 * DAY_S, -3 * DAY_S] {
+        let mut a = Machine::new()?;
+        a.set_clock(wrong_s)?;
+        a.set_up("duetd init $LOOPBACK")?;
+        a.run("duet ns create logins; duet put logins ada x --ttl 1d; duet counter add logins visits 1 --ttl 1d")?;
+
+        a.set_clock(0)?;
+        a.await_status("the dates follow", |status| status["notes"].to_string().contains("most nodes were set"))?;
+        a.await_status("the node is healthy", |status| status["healthy"] == true)?;
+        ends_tomorrow(&a, &["ada", "visits"])?;
+        a.run("duet snapshot save saved")?;
+
+        // Another cluster has had the right time from its beginning.
+        let mut b = Machine::new()?;
+        b.set_up("duetd init $LOOPBACK")?;
+        b.run(&format!("duet snapshot restore '{}'", a.path("saved").display()))?;
+        b.run("duet put logins bob x --ttl 1d")?;
+        ends_tomorrow(&b, &["ada", "visits", "bob"])?;
+        b.await_status("the node is healthy", |status| status["healthy"] == true)?;
+    }
+    Ok(())
+}
+
+fn ends_tomorrow(machine: &Machine, keys: &[&str]) -> Result<()> {
+    for key in keys {
+        let details = machine.run(&format!("duet -o json get logins {key} --details"))?;
+        let ends_s = serde_json::from_str::<serde_json::Value>(&details)?["expires_ms"].as_i64().unwrap_or(0) / 1000;
+        let left_s = ends_s - UNIX_EPOCH.elapsed()?.as_secs().cast_signed();
+        ensure!((DAY_S - 3600..DAY_S + 60).contains(&left_s), "{key} ends in {left_s} s");
     }
     Ok(())
 }

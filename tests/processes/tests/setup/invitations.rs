@@ -43,7 +43,7 @@ fn an_invitation_allows_nothing_but_its_own_enrolment() -> Result<()> {
     server.run(&format!("duet invitation revoke {revoked}"))?;
 
     let laptop = Machine::new()?;
-    laptop.fails(&format!("duet join {expired}"), "expired at")?;
+    laptop.fails(&format!("duet join {expired}"), "expired")?;
     laptop.fails(&format!("duet join {}", &of_ada[..60]), "damaged")?;
     laptop.fails(&format!("duet join {revoked}"), "for a server")?;
     laptop.fails(&format!("duetd join $LOOPBACK {of_ada}"), "for a client")?;

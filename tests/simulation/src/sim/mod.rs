@@ -108,7 +108,7 @@ pub use rejoining::run_rejoining;
 pub use remnants::{run_restored_answers, run_revived_leases};
 pub use replacements::{run_older_snapshot, run_replaced_locks, run_replaced_writes, run_split_replacement};
 pub use resources::{run_disk_quota, run_hidden_rows, run_sick_disk, run_slow_disks};
-pub use restored::{run_restored, run_restored_alone};
+pub use restored::{run_restored, run_restored_alone, run_restored_while_off};
 pub use resuming::{run_forgotten_delete, run_missed_end, run_paged_end};
 pub use returning::run_returning_member;
 pub use rewinds::{run_past_times, run_rewind};

@@ -144,6 +144,50 @@ pub fn run_restored_alone(seed: u64, planted: Option<Bug>) -> Result<(), Finding
     })
 }
 
+/// Stops all nodes, and starts one or two of them from copies of their running disks. They lack writes, but no start.
+/// Two such nodes run on as a majority, and restart a few times, before the third one returns.
+///
+/// # Errors
+/// If the two histories meet in one cluster, or the larger side ends.
+pub fn run_restored_while_off(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let mut world = World::start(&Plan::scripted(seed), planted).await?;
+        let (_, carts) = world.create("carts", NewNamespace::strong()).await?;
+        let mut written = 0;
+        write(&carts, 20, &mut written).await?;
+
+        let restored = if seed.is_multiple_of(2) { &[2, 3][..] } else { &[3] };
+        let copies = Vec::from_iter(restored.iter().map(|node| world.copy_disk(*node)));
+        write(&carts, 50, &mut written).await?;
+        // In this time, the nodes save each other's positions.
+        sleep(NOTICE + Duration::from_secs(3)).await;
+        (1..=3).for_each(|node| _ = world.crash(node));
+        for (node, copy) in restored.iter().zip(copies) {
+            world.replace_disk(*node, copy.ok_or("the node has no disk")?);
+        }
+
+        let outvoted = if restored.len() == 2 { 1 } else { 3 };
+        for _ in 0..=seed / 2 % 3 {
+            for node in (1..=3).filter(|node| *node != outvoted) {
+                world.crash(node);
+                world.boot(node).await?;
+            }
+            write(&carts, 100, &mut written).await?;
+        }
+        world.boot(outvoted).await?;
+        sleep(NOTICE).await;
+
+        let ended = Vec::from_iter((1..=3).filter(|node| world.failure(*node).is_some()));
+        if ended != [outvoted] {
+            return Err(format!(
+                "the disks of {restored:?} have gone back in time, and the nodes {ended:?} have ended"
+            ));
+        }
+        world.stop();
+        Ok(())
+    })
+}
+
 /// Writes new keys, one after the other.
 async fn write(namespace: &Namespace, count: u64, written: &mut u64) -> Result<(), String> {
     for _ in 0..count {

@@ -69,6 +69,7 @@ planted! {
     a_copy_that_runs_beside_the_original: copied_node, Router::CopiesRun, ["with the same identity has to end"];
     a_hold_that_is_ignored: old_level, Router::LiftsHeldLevel, ["a held cluster serves"];
     a_command_that_comes_before_its_level: upgrades, Router::CommandsBeforeLevel, ["has failed"];
+    two_histories_in_one_cluster: old_disks_while_off, Router::PositionsForgotten, ["gone back in time"];
     an_old_sum_that_spreads: old_disk_after_a_stop, Router::SupersededStartsSpeak, ["the counter was 1010"];
     a_revision_from_before_a_switch: resumed_watches, Router::RevisionsOfAnyEpoch, ["missed changes"];
     a_revision_of_a_deleted_namespace: reused_name, Router::RevisionsAgain, ["missed changes"];
@@ -89,6 +90,7 @@ planted! {
     a_certificate_from_the_future_that_stays: wrong_dates, Router::FutureCertificatesStay, ["wrong date"];
     ttls_that_ignore_a_fast_time: wrong_dates, Router::TtlsNotStretched, ["ended early"];
     a_restart_that_lets_the_time_jump: wrong_dates, Router::LagForgotten, ["ended early"];
+    dates_that_ignore_corrected_clocks: wrong_dates, Router::DatesStayWrong, ["wrong date", "counts as wrong"];
     a_lone_node_that_serves_at_once: pasts, Router::LoneNodeServesAtOnce, ["a clone serves"];
     a_revoked_key_that_renews: invitations, Router::RevokedKeysRenew, ["revoked key"];
     a_repair_that_drops_late_writes: repair_after_switch, Router::OwedReplicaRemoved, ["is lost"];

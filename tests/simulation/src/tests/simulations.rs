@@ -97,6 +97,7 @@ simulations! {
         [1000 "acknowledged writes"];
     strong_old_disk, first 1, all 20: |seed, bug| sim::run_restored(seed, Mode::Strong, bug).map(scripted), [];
     eventual_old_disk, first 1, all 20: |seed, bug| sim::run_restored(seed, Mode::Eventual, bug).map(scripted), [];
+    old_disks_while_off, first 2, all 12: |seed, bug| sim::run_restored_while_off(seed, bug).map(scripted), [];
     old_disk_after_a_stop, first 1, all 6: |seed, bug| sim::run_restored_alone(seed, bug).map(scripted), [];
     copied_node, first 1, all 10: |seed, bug| sim::run_copied(seed, bug).map(scripted), [];
     clocks_set_right, first 1, all 3: |seed, _| sim::run_ahead(seed).map(scripted), [];
