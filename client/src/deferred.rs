@@ -248,8 +248,8 @@ fn repeatable(write: &DeferredWrite) -> Op {
 }
 
 impl Namespace {
-    /// Returns a handle that reads one node's copy together with the writes that wait there. That holds for lists, watches and mirrors, too.
-    /// A value that a waiting write has changed has no version yet.
+    /// Returns a handle that reads one node's copy together with the writes that wait there. That holds for lists, watches and
+    /// mirrors, too. A value that a waiting write has changed has no version yet.
     #[must_use]
     pub fn with_deferred(&self) -> Namespace {
         let mut handle = self.handle.clone();
@@ -323,10 +323,14 @@ impl Namespace {
     async fn ask_replicas(&self, of: NodeId, request: OutboxRequest) -> Option<OutboxPage> {
         let cluster = &self.handle.cluster;
         let topology = cluster.topology().await.ok()?;
-        let brief = self.timeout(cluster.options().status_patience);
         let info = topology.namespaces.iter().find(|info| info.name == *self.name())?;
-        for member in info.members.iter().filter(|member| **member != of) {
-            if let Ok(page) = brief.handle.outbox(*member, of, request).await {
+        let brief = self.timeout(cluster.options().status_patience);
+
+        // The members at hand come first, because the others may be behind the same broken link.
+        let mut members = Vec::from_iter(info.members.iter().copied().filter(|member| *member != of));
+        members.sort_by_key(|member| !cluster.reaches(*member));
+        for member in members {
+            if let Ok(page) = brief.handle.outbox(member, of, request).await {
                 return Some(page);
             }
         }

@@ -13,7 +13,7 @@ use std::{
 
 use duet_proto::{
     Answer, DataRequest, Epoch, EpochId, Error, Level, NamespaceId, NamespaceName, NamespaceStatus, NodeId, Outcome,
-    Stage, Stamp, recovery::LogState,
+    Stage, Stamp, WriteId, recovery::LogState,
 };
 use duet_store::{
     Batch, BusyTime, Drivers, Feed, Feeds, Store, StoreError, prefetch,
@@ -257,6 +257,7 @@ pub(crate) enum Command {
     Campaign { id: EpochId, reply: oneshot::Sender<Result<(), GroupError>> },
     Transfer { id: EpochId, to: NodeId, reply: oneshot::Sender<Result<(), GroupError>> },
     Recover { id: EpochId, term: u64, step: RecoveryStep, reply: oneshot::Sender<Result<(), GroupError>> },
+    AnswerOf { id: EpochId, attempt: WriteId, reply: oneshot::Sender<Option<Result<Answer, Error>>> },
     WriteApplied { id: EpochId, reply: oneshot::Sender<()> },
     Logs { reply: oneshot::Sender<Vec<(EpochId, LogState)>> },
     Subscribe { namespace: NamespaceId, wake: mpsc::Sender<()> },
@@ -412,6 +413,13 @@ impl Handle {
                 Err(Error::Internal { node: self.node, why })
             }
         }
+    }
+
+    /// Returns the answer to a write, if this node's replica has applied a copy of it. It needs no quorum.
+    pub async fn answer_of(&self, id: EpochId, attempt: WriteId) -> Option<Result<Answer, Error>> {
+        let (reply, answer) = oneshot::channel();
+        self.drivers.of(id.namespace).send(Command::AnswerOf { id, attempt, reply }).ok()?;
+        answer.await.ok()?
     }
 
     /// Writes the applied changes of a replica to the store now. Otherwise they wait for more entries or for a tick, and so

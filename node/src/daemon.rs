@@ -319,10 +319,13 @@ pub fn dump(config: &Resolved) -> Result<(), Box<dyn std::error::Error>> {
     if io::stdout().is_terminal() {
         return Err("a snapshot is binary; send it to a file or a pipe".into());
     }
-    // The shell has created the file, perhaps for all users to read. The file of another owner keeps its mode.
+    // The shell has created the file, perhaps for all users to read.
     let out = fs::File::from(io::stdout().as_fd().try_clone_to_owned()?);
-    if out.metadata()?.is_file() {
-        out.set_permissions(fs::Permissions::from_mode(0o600)).ok();
+    let metadata = out.metadata()?;
+    if metadata.is_file() && metadata.permissions().mode() & 0o077 != 0 {
+        out.set_permissions(fs::Permissions::from_mode(0o600)).map_err(|error| {
+            format!("other users can read the output file, and its mode cannot be changed ({error}); remove it, and run `umask 077` first")
+        })?;
     }
 
     // RocksDB would create an empty store.

@@ -177,6 +177,16 @@ impl WeakNode {
 }
 
 impl Sensors for WeakNode {
+    fn refuses(&self, chain: &[bytes::Bytes]) -> bool {
+        let Some(node) = self.inner.upgrade() else { return false };
+        let chain = Vec::from_iter(chain.iter().map(|der| der.to_vec().into()));
+        // The transport learns of a revoked key a moment after the catalog.
+        let key =
+            chain.first().and_then(duet_transport::WebTls::public_key).map(duet_proto::enrolment::Fingerprint::of);
+        let is_revoked = |key| node.router.view().enrolled.get(&key).is_some_and(|entry| entry.record.revoked);
+        key.is_some_and(is_revoked) || node.endpoint.refused_keys().refuses(&chain)
+    }
+
     fn belong_to(&self, cluster: &ClusterIdentity) {
         let Some(node) = self.inner.upgrade() else { return };
         node.endpoint.peers().belong_to(cluster);

@@ -42,6 +42,7 @@ pub(crate) async fn accept(node: Node) {
 async fn serve(node: Node, mut connection: ClientConnection) {
     let requester = Requester { who: (&connection.identity).into(), address: Some(connection.remote) };
     let client = node.router().gate().context(requester);
+    client.note_certificates(connection.certificates());
     let mut waiting = FuturesUnordered::new();
     loop {
         tokio::select! {

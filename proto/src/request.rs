@@ -61,6 +61,8 @@ tagged! {
         mandatory 15 => held_state: Option<Box<HeldState>>,
         /// Whether an eventual write waits for a second member, as long as one answers. The router of the replica sets it.
         optional 16 => awaits_second_copy: bool,
+        /// For a local read of a strong replica: the time by which it leaves out values whose TTL is over. The router sets it.
+        optional 17 => hides_ended_by_ms: u64,
     }
 }
 

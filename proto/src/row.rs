@@ -375,6 +375,12 @@ impl Record {
         Record { stamp: self.stamp, body: life.map_or(Body::Tombstone, |life| Body::Value(life.clone())) }
     }
 
+    /// Returns the record of a key as it is at a time: [ended](Record::ended), if its deadline has passed.
+    #[must_use]
+    pub fn at(self, key: &[u8], time_ms: u64) -> Record {
+        if time_ms > 0 && self.deadline().is_some_and(|end_ms| end_ms <= time_ms) { self.ended(key) } else { self }
+    }
+
     /// Returns a time if the record of a key has left rows to be swept: the end of a lifetime or a receipt, or a removal.
     #[must_use]
     pub fn litter(&self, key: &[u8]) -> Option<Hlc> {

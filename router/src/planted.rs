@@ -106,6 +106,8 @@ pub enum Planted {
     DatesStayWrong,
     /// Starts without the saved positions of the other disks.
     PositionsForgotten,
+    /// Replays a deferred retry although the log has forgotten whether its first copy has run.
+    RetriesAreFirstCopies,
     /// Gives a value its plain TTL while the time runs fast.
     TtlsNotStretched,
     /// Lets a node that is its own majority serve before a peer or its original could refuse it.

@@ -8,7 +8,7 @@ use duet_gate::{Gate, Policy};
 use duet_proto::{
     Admin, Answer, Boot, DataRequest, DiskId, Epoch, Error, Freshness, Level, Mode, NamespaceId, NamespaceName,
     NamespaceStatus, NodeFacts, NodeId, NodeInfo, Process, RequestOptions, Requester, Response, Storage, Topology,
-    UpgradeInfo, Usage, Who,
+    UpgradeInfo, Usage,
     audit::AuditEvent,
     deferred::{OutboxPage, OutboxRequest, OutboxStatus},
     planted_bug,
@@ -118,13 +118,18 @@ impl Router {
         dispatch::call(&self.serving, request, deadline).await
     }
 
-    /// Like [`Router::call`] for a write that allows a deferral. `user` is its client, whose permissions the replay checks again.
+    /// Like [`Router::call`] for a write that allows a deferral. The replay checks the access of its client again.
     ///
     /// # Errors
     /// Those of [`Router::call`], and [`Error::Unsupported`] for a write that can never be deferred.
-    pub async fn call_or_defer(&self, user: &Who, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+    pub async fn call_or_defer(
+        &self,
+        client: &duet_gate::ClientContext,
+        request: &DataRequest,
+        deadline: Instant,
+    ) -> Result<Answer, Error> {
         self.cluster.barrier.pass(&self.cluster.catalog, deadline).await?;
-        outbox::write(&self.serving, user, request, self.call(request, deadline), deadline).await
+        outbox::write(&self.serving, client, request, self.call(request, deadline), deadline).await
     }
 
     /// Lists or dismisses the deferred writes of a node. The caller checks the permissions.

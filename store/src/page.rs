@@ -17,6 +17,7 @@ pub fn scan_page(
     view: &dyn View,
     EpochId { namespace, epoch }: EpochId,
     (range, limit, cursor): (&KeyRange, ScanLimit, Option<&Cursor>),
+    time_ms: u64,
     mut seen: impl FnMut(&Record),
 ) -> Result<Outcome, (Bytes, ReadError)> {
     let after = cursor.map_or_else(Bytes::new, |cursor| next_key(&cursor.last));
@@ -28,7 +29,7 @@ pub fn scan_page(
     let mut passed = 0;
     for found in plain_records(view, namespace, &rest, Overlay::new()) {
         let (key, record) = found.map_err(|error| (Bytes::new(), error.into()))?;
-        let record = record.map_err(|error| (key.clone(), error.into()))?;
+        let record = record.map_err(|error| (key.clone(), error.into()))?.at(&key, time_ms);
         let Some(value) = record.live() else {
             seen(&record);
             passed += 1;

@@ -356,6 +356,13 @@ impl Drop for AnswerQueue {
 }
 
 impl ClientConnection {
+    /// Returns the certificates that the client has shown, its own first.
+    #[must_use]
+    pub fn certificates(&self) -> Arc<[Bytes]> {
+        let chain = crate::tls::remote_certificates(&self.queue.connection);
+        chain.iter().map(|der| Bytes::copy_from_slice(der)).collect()
+    }
+
     /// Returns the next request, or `None` at the end of the connection. It stops reading while too
     /// many requests are under way, or too many answers wait for the client. QUIC's flow control
     /// then slows the client down.

@@ -28,6 +28,8 @@ pub struct Caller {
     pub identity: Option<ClusterClient>,
     /// The SHA-256 of the public key in that certificate.
     pub key: Option<[u8; 32]>,
+    /// The certificates that the client has shown, its own first.
+    pub(crate) certificates: Arc<[Bytes]>,
     contexts: Arc<Mutex<VecDeque<Arc<ClientContext>>>>,
     /// `None` without a listener.
     pub(crate) slot: Option<Arc<Slot>>,
@@ -44,6 +46,7 @@ impl Caller {
             certified: None,
             identity: None,
             key: None,
+            certificates: Arc::default(),
             contexts: Arc::default(),
             slot: None,
         }

@@ -364,6 +364,7 @@ impl<S: Protocol> Shared<S> {
             return;
         }
         caller.key = key.map(|key| key.0);
+        caller.certificates = chain.iter().map(|der| bytes::Bytes::copy_from_slice(der)).collect();
 
         let chain = &chain;
         let invalid = async move {

@@ -24,13 +24,16 @@ use crate::{Call, Caller, Host, Origin, Route};
 /// The number of sessions that are kept. A user whose session was dropped gets another one.
 const KEPT: usize = 256;
 
+/// The host of a caller, and the key of its certificate.
+type Place = (IpAddr, Option<[u8; 32]>);
+
 /// The sessions of a listener's users. `S` is a session with all that its protocol keeps beside it.
 #[derive(Debug)]
 pub struct Sessions<S> {
     host: Arc<dyn Host>,
     zone: Option<Zone>,
     /// The latest is first.
-    kept: Mutex<VecDeque<(Who, IpAddr, Arc<S>)>>,
+    kept: Mutex<VecDeque<(Who, Place, Arc<S>)>>,
     /// In a simulation, the seed of the next session.
     seed: Option<AtomicU64>,
 }
@@ -46,17 +49,19 @@ impl<S> Sessions<S> {
     pub fn of(&self, who: Who, caller: &Caller, begin: impl FnOnce(Arc<Cluster>) -> S) -> Option<Arc<S>> {
         caller.note_user(&who);
         let address = caller.address;
+        let place = (address.ip(), caller.key);
         let mut kept = self.kept.lock();
-        let known = kept.iter().position(|(other, ip, _)| *other == who && *ip == address.ip());
+        let known = kept.iter().position(|(other, from, _)| *other == who && *from == place);
         let session = match known.and_then(|at| kept.remove(at)) {
             Some((_, _, session)) => session,
             None => {
                 let context = self.host.gate().context(Requester { who: who.clone(), address: Some(address) });
+                context.note_certificates(caller.certificates.clone());
                 Arc::new(begin(self.routing(Some(context))?))
             }
         };
         kept.truncate(KEPT - 1);
-        kept.push_front((who, address.ip(), session.clone()));
+        kept.push_front((who, place, session.clone()));
         Some(session)
     }
 

@@ -79,6 +79,8 @@ pub(crate) fn first(result: Option<&ActionResult>) -> Option<(Entry, Attributes)
     Some((entries.first()?.clone(), attributes.first().map(|(_, known)| *known).unwrap_or_default()))
 }
 
+pub(crate) const EXPIRES: HeaderName = HeaderName::from_static("duet-expires-ms");
+
 pub(crate) fn expires_ms(attributes: Attributes) -> Option<u64> {
     attributes.expiry?.deadline()
 }
@@ -104,7 +106,7 @@ pub(crate) fn versioned(namespace: &Namespace, stamp: Stamp, known: Attributes, 
     let headers: [(_, Option<HeaderValue>); _] = [
         (header::ETAG, etag(stamp).try_into().ok()),
         (const { HeaderName::from_static("duet-written-ms") }, Some(namespace.written_ms(stamp).into())),
-        (const { HeaderName::from_static("duet-expires-ms") }, expires_ms(known).map(Into::into)),
+        (EXPIRES, expires_ms(known).map(Into::into)),
         (const { HeaderName::from_static("duet-revision") }, known.revisions.map(|it| it.changed.into())),
         (const { HeaderName::from_static("duet-writes") }, known.revisions.map(|it| it.writes.into())),
         (const { HeaderName::from_static("duet-lease") }, lease.and_then(|id| id.to_string().try_into().ok())),

@@ -133,7 +133,12 @@ impl Call {
                 .extend(self.headers.get_all(session::HEADER).iter().map(|token| (session::HEADER, token.clone())));
         }
         if let Some(node) = self.node() {
-            headers.insert(session::TIME, node.now_ms().into());
+            let now_ms = node.now_ms();
+            headers.insert(session::TIME, now_ms.into());
+            if let Some(session) = self.session.get().filter(|_| headers.contains_key(crate::answer::EXPIRES)) {
+                let date_ms = session.namespace.routing().cluster.clock_steps().date_of(now_ms);
+                headers.insert(const { HeaderName::from_static("duet-date-ms") }, date_ms.into());
+            }
             headers.insert(proxies::NODE, node.id().0.into());
         }
     }

@@ -73,7 +73,11 @@ pub(crate) const PARAMETERS: &[(&str, Form, &str)] = &[
 /// The headers of all answers about data.
 pub(crate) const SESSION_HEADERS: &[(&str, &str)] = &[
     ("Duet-Session", "The writes that the client has made or seen. Send it with the next request."),
-    ("Duet-Time-Ms", "The time of the cluster, in milliseconds since 1970."),
+    ("Duet-Date-Ms", "Beside Duet-Expires-Ms: the present date of the cluster, in milliseconds since 1970."),
+    (
+        "Duet-Time-Ms",
+        "The time of the cluster for Duet-Before-Ms, in milliseconds. It does not follow clocks that are set.",
+    ),
     ("Duet-Node", "The id of the node."),
     ("Duet-Position", "In a strong namespace, the position for `Duet-Attempt`."),
     ("Duet-Age-Ms", "If a read may lack recent writes, its greatest age in milliseconds, or `unknown`."),

@@ -277,6 +277,11 @@ impl Cluster {
         }
     }
 
+    /// Returns whether the client has a working way to a node.
+    pub fn reaches(&self, node: NodeId) -> bool {
+        if self.local.is_some() { !self.pool.is_cut_off_from(node) } else { self.pool.ready(node).is_some() }
+    }
+
     /// Uses another certificate of the same holder for new connections.
     ///
     /// # Errors

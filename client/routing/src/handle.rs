@@ -17,6 +17,9 @@ use crate::{
     unsettled::{MEMORY, UnsettledLimit},
 };
 
+/// The time in which a node without a connection must answer a question about tickets.
+const CONNECT_TIME: Duration = Duration::from_millis(1500);
+
 /// One namespace of a cluster. Clones share its session.
 #[derive(Clone, Debug)]
 pub struct NamespaceHandle {
@@ -127,9 +130,24 @@ impl NamespaceHandle {
         if !self.cluster.last_topology().is_some_and(has_node) && !has_node(self.cluster.topology().await?) {
             return Err(Error::NodeNotFound { node }.into());
         }
-        let policy = RequestPolicy { only_node: Some(node), namespace: None, ..self.policy(Duration::ZERO) };
-        let answer = self.cluster.run(policy, Query::Tickets(self.name().clone(), of, request).into()).await?;
-        Ok((*answer.content(content!(Tickets))?).into())
+        let mut policy = RequestPolicy { only_node: Some(node), namespace: None, ..self.policy(Duration::ZERO) };
+        // A program at a site that is cut off must soon learn that other nodes are out of reach.
+        if self.cluster.pool.is_cut_off_from(node) {
+            return Err(Error::Unavailable { node, why: "this node has no connection to it".into() }.into());
+        }
+        if !self.cluster.reaches(node) && policy.timeout > CONNECT_TIME {
+            policy.deadline = tokio::time::Instant::now() + CONNECT_TIME;
+            policy.timeout = CONNECT_TIME;
+        }
+
+        match self.cluster.run(policy, Query::Tickets(self.name().clone(), of, request).into()).await {
+            // The node still runs the last release.
+            Err(ClientError::Cluster(Error::NeedsUpgrade { .. } | Error::Malformed { .. })) if node == of => {
+                let query = Query::Outbox(self.name().clone(), request.for_last_release());
+                self.cluster.run(policy, query.into()).await?.content(content!(Outbox))
+            }
+            answer => Ok((*answer?.content(content!(Tickets))?).into()),
+        }
     }
 
     /// Runs a write with a number that the caller has chosen, and only in the epoch of that number.

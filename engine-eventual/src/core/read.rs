@@ -119,7 +119,7 @@ impl Reader {
             }
             Op::Scan { range, limit, cursor } => {
                 let mut latest = Stamp::default();
-                let page = scan_page(view, self.id, (range, *limit, cursor.as_ref()), |record| {
+                let page = scan_page(view, self.id, (range, *limit, cursor.as_ref()), 0, |record| {
                     latest = latest.max(record.stamp);
                     returned(record.stamp);
                 });

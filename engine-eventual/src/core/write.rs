@@ -261,6 +261,16 @@ impl<'w, 's> Writer<'w, 's> {
             }
             Op::Batch { actions } => batch::run(self, actions, window),
             Op::Lease { id, change } => leases::change(self, id, change, window),
+            Op::Replay(replay) if replay.copies_refusals() => {
+                let mut last = Stamp::default();
+                for (key, value) in replay.into_copies() {
+                    match self.write_record(key, window, |_| value.map_or(Body::Tombstone, Body::Value))? {
+                        Ok(stamp) => last = stamp,
+                        Err(error) => return Ok(Err(error)),
+                    }
+                }
+                Ok(Ok((last, Outcome::Written(last))))
+            }
             Op::CompareAndSet { .. } | Op::Transaction { .. } | Op::Compact { .. } => Ok(Err(unsupported())),
             Op::Get { .. }
             | Op::Scan { .. }

@@ -308,7 +308,7 @@ impl Group {
             self.write_applied(cx)?;
         }
         let mut result = match self.applier.machine() {
-            Some(machine) => machine.read(&**cx.store, &read.op),
+            Some(machine) => machine.read_at(&**cx.store, &read.op, read.time_ms),
             None => Err(Error::Unavailable { node: self.node, why: "its replica is still catching up".into() }),
         };
         cx.metrics.reads += 1;
@@ -316,6 +316,17 @@ impl Group {
         let waits = read.waits(&self.unsynced, cx.now);
         read.reply.send_after(waits, result.map(|outcome| Answer { outcome, meta: self.meta() }));
         Ok(bytes)
+    }
+
+    /// Returns the answer to a write, if this replica has applied a copy of it.
+    pub(crate) fn answer_of(
+        &mut self,
+        cx: &mut StepContext<'_>,
+        attempt: &duet_proto::WriteId,
+    ) -> Result<Option<Result<Answer, Error>>, Fault> {
+        self.take_back(cx)?;
+        let result = self.applier.machine().and_then(|machine| machine.answer_of(&**cx.store, attempt));
+        Ok(result.map(|result| result.map(|outcome| Answer { outcome, meta: self.meta() })))
     }
 
     fn meta(&self) -> Meta {

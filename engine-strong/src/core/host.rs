@@ -592,7 +592,8 @@ impl Host {
                 group.write(request.counter, WaitingWrite::of_client(write, options.key_owner, now, deadline, reply));
                 return Ok(());
             }
-            let read = Read { op, arrived: now, confirmed: None, deadline, reply };
+            let read =
+                Read { op, time_ms: options.hides_ended_by_ms, arrived: now, confirmed: None, deadline, reply };
             match consistency {
                 Consistency::Linearizable => {
                     group.wake(cx, true);
@@ -698,6 +699,10 @@ impl Host {
                     Ok(()) => self.confirmations.push(Confirmation::Stored(reply)),
                     refused => drop(reply.send(refused)),
                 }
+            }
+            Command::AnswerOf { id, attempt, reply } => {
+                self.dirty.insert(id);
+                let _ = reply.send(self.with(id, now, |group, cx| group.answer_of(cx, &attempt)).flatten());
             }
             Command::WriteApplied { id, reply } => {
                 self.dirty.insert(id);

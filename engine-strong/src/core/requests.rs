@@ -256,6 +256,8 @@ impl Writes {
 #[derive(Debug)]
 pub(crate) struct Read {
     pub(crate) op: Op,
+    /// The time by which values count as ended, or 0.
+    pub(crate) time_ms: u64,
     pub(crate) arrived: Instant,
     /// When a quorum has confirmed the commit index.
     pub(crate) confirmed: Option<Instant>,
@@ -501,6 +503,7 @@ mod tests {
         let get = |number: u64| Op::Get { key: number.to_string().into() };
         for (number, index) in [(1, 7), (2, 7), (3, 8), (4, 9)] {
             reads.push(Read {
+                time_ms: 0,
                 op: get(number),
                 arrived: now,
                 confirmed: None,
@@ -528,7 +531,14 @@ mod tests {
         for turn in 0..3 {
             let reply = Reply::unheard();
             let deadline = now + latency * 10;
-            reads.push(Read { op: Op::Get { key: "k".into() }, arrived: now, confirmed: None, deadline, reply });
+            reads.push(Read {
+                op: Op::Get { key: "k".into() },
+                time_ms: 0,
+                arrived: now,
+                confirmed: None,
+                deadline,
+                reply,
+            });
             let mut under_way = Vec::new();
             while reads.ready(u64::MAX - 1).is_empty() {
                 assert!(now < deadline, "turn {turn} never ends");

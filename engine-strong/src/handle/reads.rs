@@ -173,7 +173,7 @@ impl Handle {
         (range, limit, cursor): (&KeyRange, ScanLimit, Option<&Cursor>),
     ) -> Result<Option<(u64, Outcome)>, StoreError> {
         self.at_present(id, |view| {
-            scan_page(view, id, (range, limit, cursor), |_| ()).map_err(|(_, error)| match error {
+            scan_page(view, id, (range, limit, cursor), 0, |_| ()).map_err(|(_, error)| match error {
                 ReadError::Store(error) => error,
                 ReadError::Record(error) => StoreError::corrupt(error.to_string()),
             })

@@ -134,6 +134,24 @@ pub(super) struct Changes {
     ends: bool,
 }
 
+impl Changes {
+    /// Returns an answer of the exactly-once table, whose row may not be written yet.
+    pub(super) fn answer(
+        &self,
+        view: &dyn View,
+        namespace: duet_proto::NamespaceId,
+        position: Position,
+        attempt: &WriteId,
+    ) -> Result<Result<Outcome, Error>, MachineError> {
+        let answer = match self.answers.get(&position) {
+            Some(row) => sessions::answer_in(row, attempt).cloned(),
+            None => sessions::recall(view, namespace, position, attempt)?,
+        };
+        let missing = || StoreError::corrupt("the stored answer to an earlier request is missing");
+        Ok(answer.ok_or_else(missing)?)
+    }
+}
+
 /// One call of [`Machine::apply`].
 pub(super) struct ApplyRun<'a> {
     pub(super) view: &'a dyn View,
@@ -618,12 +636,7 @@ impl ApplyRun<'_> {
         position: Position,
         attempt: &WriteId,
     ) -> Result<Result<Outcome, Error>, MachineError> {
-        let answer = match self.changes.answers.get(&position) {
-            Some(row) => sessions::answer_in(row, attempt).cloned(),
-            None => sessions::recall(self.view, self.group.namespace, position, attempt)?,
-        };
-        let missing = || StoreError::corrupt("the stored answer to an earlier request is missing");
-        Ok(answer.ok_or_else(missing)?)
+        self.changes.answer(self.view, self.group.namespace, position, attempt)
     }
 
     fn forget(&mut self, positions: Vec<Position>) {

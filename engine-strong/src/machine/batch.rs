@@ -47,6 +47,8 @@ pub(super) struct BatchRun<'a> {
     leases: &'a Leases,
     timeline: Option<Timeline>,
     stamp: Stamp,
+    /// For a read: the time by which values count as ended, or 0.
+    time_ms: u64,
     /// Whether some member may have late writes.
     owed: bool,
     rules: Rules,
@@ -73,6 +75,7 @@ impl<'a> BatchRun<'a> {
             leases: run.leases,
             timeline: *run.timeline,
             stamp,
+            time_ms: 0,
             owed: run.state.keep_tombstones,
             rules: run.rules,
             typed: run.table.may_have_types(),
@@ -86,7 +89,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Prepares a batch that changes nothing.
-    pub(super) fn reading(view: &'a dyn View, machine: &'a Machine) -> BatchRun<'a> {
+    pub(super) fn reading(view: &'a dyn View, machine: &'a Machine, time_ms: u64) -> BatchRun<'a> {
         BatchRun {
             view,
             namespace: machine.group.namespace,
@@ -94,6 +97,7 @@ impl<'a> BatchRun<'a> {
             leases: &machine.leases,
             timeline: machine.timeline,
             stamp: machine.state.last,
+            time_ms,
             owed: machine.state.keep_tombstones,
             rules: Rules::NEWEST,
             typed: machine.table.may_have_types(),
@@ -230,7 +234,7 @@ impl<'a> BatchRun<'a> {
     }
 
     fn rows(&self) -> Stored<'_> {
-        Stored::of(self.view, self.table).with(&self.over)
+        Stored::of(self.view, self.table).with(&self.over).at(self.time_ms)
     }
 
     /// Runs a write of typed values, and adds its changes.
@@ -269,7 +273,8 @@ impl<'a> BatchRun<'a> {
     fn get(&self, key: &Bytes) -> Result<Option<Record>, MachineError> {
         match self.over.get(key) {
             Some(record) => Ok(record.clone()),
-            None => Ok(load(self.table, self.view, key)?.map(|record| complete(self.timeline.as_ref(), record))),
+            None => Ok(load(self.table, self.view, key)?
+                .map(|record| complete(self.timeline.as_ref(), record.at(key, self.time_ms)))),
         }
     }
 
@@ -380,7 +385,8 @@ impl<'a> BatchRun<'a> {
         let mut entries = Vec::new();
         for found in plain_records(self.view, self.namespace, range, over) {
             let (key, record) = found?;
-            let record = record.map_err(|error| MachineError::Record { key: key.clone(), error })?;
+            let record =
+                record.map_err(|error| MachineError::Record { key: key.clone(), error })?.at(&key, self.time_ms);
             let Some(value) = record.live() else { continue };
             // One entry always fits.
             if entries.len() == most || !(fits(&key, value) || entries.is_empty()) {

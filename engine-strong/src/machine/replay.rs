@@ -6,7 +6,7 @@ use duet_proto::{
     Record, Stamp, Test, WriteId,
     deferred::{
         Cause, Failed, Form, FreshResults, Handling, Intent, Mark, Refusal, Replay, ReplayedWrite, Seen, Terms,
-        Ticket, refusal_key,
+        Ticket,
     },
     parts,
 };
@@ -31,10 +31,10 @@ impl ApplyRun<'_> {
     /// Runs the writes if the mark is the expected one. Returns the record of the mark, or the results of fresh writes.
     pub(super) fn replay(&mut self, replay: Replay, proposed: Hlc, node: NodeId) -> Result<Outcome, MachineError> {
         let origin = Origin { proposed, node, writer: replay.writer() };
-        let is_fresh = match replay.writes.first().map(|write| &write.handling) {
-            Some(Handling::Copy(_)) => return self.copy_refusals(replay, origin),
-            first => matches!(first, Some(Handling::Fresh { .. })),
-        };
+        if replay.copies_refusals() {
+            return self.copy_refusals(replay, origin);
+        }
+        let is_fresh = replay.writes.first().is_some_and(|write| matches!(write.handling, Handling::Fresh { .. }));
         let key = replay.mark_key();
         let old = self.load(&key)?;
         let mut stored = old.as_ref().and_then(|old| Some((old.stamp, old.live()?.clone())));
@@ -49,6 +49,13 @@ impl ApplyRun<'_> {
                 // Others have written since the client got its ticket. The node sends the write again, with what it has seen.
                 Handling::Fresh { until_ms, .. } if self.now_ms(proposed) > until_ms => break,
                 Handling::Fresh { form, .. } => self.run_fresh(write, form, origin, &mut results)?,
+                _ if let Some(answer) = self.answer_of_copy(&write)? => {
+                    let is_copy = answer.is_ok() && matches!(write.handling, Handling::Checked { .. });
+                    mark.causes.extend(
+                        is_copy.then_some((number, Cause { failed: Some(Failed::AsCopy), otherwise_ran: false })),
+                    );
+                    answer.err().map(|error| (refusal(&error), Cause::default()))
+                }
                 _ => self.replay_once(write, Ticket { node: replay.node, number }, origin)?,
             };
             self.commit()?;
@@ -75,9 +82,7 @@ impl ApplyRun<'_> {
     }
 
     fn copy_refusals(&mut self, replay: Replay, origin: Origin) -> Result<Outcome, MachineError> {
-        for write in replay.writes {
-            let Handling::Copy(value) = write.handling else { continue };
-            let key = refusal_key(Ticket { node: replay.node, number: write.number });
+        for (key, value) in replay.into_copies() {
             let old = self.load(&key)?;
             self.store_hidden(key, old, value, origin);
         }
@@ -135,7 +140,18 @@ impl ApplyRun<'_> {
         Ok(refused)
     }
 
-    /// Runs a write, unless an ordinary copy of it has run. A later copy gets the ticket.
+    /// Returns the answer of another copy of a write, if one has run.
+    fn answer_of_copy(&self, write: &ReplayedWrite) -> Result<Option<Result<Outcome, Error>>, MachineError> {
+        let saved = write.attempt.zip(write.owner).map(|(attempt, session)| WriteId { session, ..attempt });
+        for copy in write.attempt.iter().chain(&saved) {
+            if let Verdict::Ran(position) = self.sessions.check(copy, self.state.floor) {
+                return self.recall(position, copy).map(Some);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Runs a write of which the exactly-once table has no answer. A later copy gets the ticket.
     fn replay_once(
         &mut self,
         write: ReplayedWrite,
@@ -143,14 +159,13 @@ impl ApplyRun<'_> {
         origin: Origin,
     ) -> Result<Option<Refused>, MachineError> {
         let without_cause = |error| (refusal(&error), Cause::default());
-        // The outbox knows that no copy had run when the write was deferred, however long ago that was.
-        let attempt = write.attempt.map(|attempt| WriteId { seen: u64::MAX, epoch: self.group.epoch, ..attempt });
-        let saved = attempt.zip(write.owner).map(|(attempt, session)| WriteId { session, ..attempt });
-        for copy in attempt.iter().chain(&saved) {
-            if let Verdict::Ran(position) = self.sessions.check(copy, self.state.floor) {
-                return Ok(self.recall(position, copy)?.err().map(without_cause));
-            }
+        if let Handling::Checked { terms: Terms { may_have_run: true, .. }, .. } = write.handling
+            && write.attempt.is_some_and(|attempt| self.sessions.check(&attempt, self.state.floor) != Verdict::Fresh)
+        {
+            return Ok(Some((Refusal::MayHaveRun, Cause::default())));
         }
+        // No copy had run when the write was deferred, however long ago that was.
+        let attempt = write.attempt.map(|attempt| WriteId { seen: u64::MAX, epoch: self.group.epoch, ..attempt });
 
         let owner = write.owner;
         let refused = match write.handling {

@@ -60,15 +60,15 @@ impl<'a> Local<'a> {
     /// Runs a write that allows a deferral. Only the node that knows the client defers, because the replay needs the user.
     pub(super) async fn run_or_defer(
         self,
-        user: &Who,
+        client: &duet_gate::ClientContext,
         request: &Request,
         deadline: Deadline,
     ) -> Result<Response, Error> {
-        let Some(data) = request.data().filter(|_| !matches!(user, Who::Node(_))) else {
+        let Some(data) = request.data().filter(|_| !matches!(client.requester().who, Who::Node(_))) else {
             return self.run(request, deadline).await;
         };
         let answer =
-            timeout_at(deadline.end(request), self.node.router().call_or_defer(user, data, deadline.at)).await;
+            timeout_at(deadline.end(request), self.node.router().call_or_defer(client, data, deadline.at)).await;
         answer.map_err(|_| late(request, deadline))?.map(Response::Data)
     }
 

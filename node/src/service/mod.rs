@@ -129,7 +129,7 @@ impl<'a> Service<'a> {
         let mut result = match data.op.watch() {
             Some(watch) => Box::pin(client.while_readable(&data.namespace, &watch.range, run())).await?,
             None if data.options.defer != Defer::Never && route == Route::Local => {
-                Box::pin(self.local().run_or_defer(&client.requester().who, request, deadline)).await
+                Box::pin(self.local().run_or_defer(client, request, deadline)).await
             }
             None => run().await,
         };

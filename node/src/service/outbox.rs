@@ -52,9 +52,8 @@ impl OutboxCall<'_> {
                     return Ok(OutboxPage::default());
                 };
                 dismissible(&write)?;
-                let page = self.ask(request).await?;
-                self.audit(&[write], request).await;
-                return Ok(page);
+                write.check_refused()?;
+                return self.dismiss(&[write], request).await;
             }
             OutboxRequest::DismissRange { from, to } => (from, to),
         };
@@ -66,15 +65,14 @@ impl OutboxCall<'_> {
         for series in writes.split(|write| !is_chosen(write)) {
             let Some((first, last)) = series.first().zip(series.last()) else { continue };
             let request = OutboxRequest::DismissRange { from: first.ticket.number, to: last.ticket.number };
-            page.summary.dismissed += self.ask(request).await?.summary.dismissed;
-            self.audit(series, request).await;
+            page.summary.dismissed += self.dismiss(series, request).await?.summary.dismissed;
         }
         page.next.take_if(|next| *next > to);
         Ok(page)
     }
 
-    /// Adds the dismissal of a series of writes to the audit log of the cluster.
-    async fn audit(&self, writes: &[DeferredWrite], request: OutboxRequest) {
+    /// Dismisses a series of writes. The entry in the audit log comes first, so that no write vanishes without one.
+    async fn dismiss(&self, writes: &[DeferredWrite], request: OutboxRequest) -> Result<OutboxPage, Error> {
         let action =
             if let OutboxRequest::DismissAsRun(_) = request { "run deferred again" } else { "dismiss deferred" };
         let detail = match writes {
@@ -83,10 +81,15 @@ impl OutboxCall<'_> {
         };
         let router = self.service.node.router();
         let event = router.gate().event(self.client.requester(), Some(self.name), action);
-        if let Err(error) = router.audit(AuditEvent { detail: Some(detail.clone()), ..event }, self.deadline.at).await
-        {
-            tracing::warn!(namespace = %self.name, detail, %error, "cannot add a dismissal of deferred writes to the audit log");
+        let event = AuditEvent { detail: Some(detail), ..event };
+        router.audit(event.clone(), self.deadline.at).await?;
+
+        let dismissed = self.ask(request).await;
+        if let Err(error) = &dismissed {
+            // The client gets the error of the dismissal in any case.
+            router.audit(AuditEvent { outcome: error.code().into(), ..event }, self.deadline.at).await.ok();
         }
+        dismissed
     }
 
     async fn ask(&self, request: OutboxRequest) -> Result<OutboxPage, Error> {
@@ -94,10 +97,9 @@ impl OutboxCall<'_> {
         // The other node may still run the last release.
         let is_plain =
             route == Route::Node(of) && service.node.router().view().cluster_level().level == Level::OLDEST_SERVED;
-        let query = match request {
-            _ if !is_plain => Query::Tickets(name.clone(), of, request),
-            OutboxRequest::DismissAsRun(number) => Query::Outbox(name.clone(), OutboxRequest::Dismiss(number)),
-            _ => Query::Outbox(name.clone(), request),
+        let query = match is_plain {
+            true => Query::Outbox(name.clone(), request.for_last_release()),
+            false => Query::Tickets(name.clone(), of, request),
         };
         match service.run(&Request::Query(query), route, deadline).await? {
             Response::Outbox(page) => Ok(page),

@@ -81,6 +81,8 @@ pub enum Refusal {
     Switched,
     /// The namespace was deleted, or replaced by a restore.
     Replaced,
+    /// It was a retry, and the namespace no longer knows whether an earlier copy has run.
+    MayHaveRun,
 }
 
 impl Refusal {
@@ -96,6 +98,7 @@ impl Refusal {
             Refusal::Quota => "quota",
             Refusal::Switched => "switched",
             Refusal::Replaced => "replaced",
+            Refusal::MayHaveRun => "may_have_run",
         }
     }
 }
@@ -111,6 +114,9 @@ impl fmt::Display for Refusal {
             Refusal::Quota => "it would exceed a quota",
             Refusal::Switched => "the namespace was switched to eventual",
             Refusal::Replaced => "the namespace was deleted, or replaced by a restore",
+            Refusal::MayHaveRun => {
+                "it was sent twice, and the namespace has forgotten whether the first copy has run"
+            }
         })
     }
 }

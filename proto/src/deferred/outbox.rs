@@ -5,7 +5,7 @@ use std::mem::take;
 use serde::{Deserialize, Serialize};
 
 use super::{Intent, Refusal, Ticket};
-use crate::{Action, NamespaceName, NodeId};
+use crate::{Action, Error, NamespaceName, NodeId};
 
 /// A write in an outbox: one that waits, or one that was refused. A write that has run is in no list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +42,8 @@ pub enum Failed {
     Condition(u32),
     /// One of [`Intent::changes`], which would replace something that the node had not seen.
     Change(u32),
+    /// The whole write, because another copy of it has run. Its ticket is booked.
+    AsCopy,
 }
 
 /// What has become of a ticket.
@@ -91,6 +93,15 @@ impl DeferredWrite {
     ) -> DeferredWrite {
         DeferredWrite { ticket, user, deferred_ms, intent, refusal, cause: Cause::default() }
     }
+
+    /// Checks that it may be dismissed.
+    ///
+    /// # Errors
+    /// [`Error::InvalidRequest`] if it still waits.
+    pub fn check_refused(&self) -> Result<(), Error> {
+        let why = || format!("the write {} still waits; only a refused write can be dismissed", self.ticket);
+        self.refusal.map(drop).ok_or_else(|| Error::InvalidRequest { why: why() })
+    }
 }
 
 /// A request for the outbox that one node has for a name. The namespace need not exist any more.
@@ -120,6 +131,14 @@ pub enum OutboxRequest {
     Owners,
     /// Like `Dismiss`, for a write that the client has run again. Its fate is then `booked`.
     DismissAsRun(u64),
+}
+
+impl OutboxRequest {
+    /// Returns the same request for a node of 0.4.0, during an upgrade.
+    #[must_use]
+    pub fn for_last_release(self) -> OutboxRequest {
+        if let OutboxRequest::DismissAsRun(number) = self { OutboxRequest::Dismiss(number) } else { self }
+    }
 }
 
 /// A page of an outbox.

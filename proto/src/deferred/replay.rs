@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Cause, Intent, Refusal, Ticket};
 use crate::{
-    Action, Condition, DiskId, Epoch, Error, KeyRange, NamespaceId, NodeId, Outcome, SessionId, Stamp, WriteId,
-    bounded::list, frame, op::MANY, row,
+    Action, Condition, DataRequest, DiskId, Epoch, Error, KeyRange, NamespaceId, NamespaceName, NodeId, Op, Outcome,
+    SessionId, Stamp, WriteId, bounded::list, frame, op::MANY, row,
 };
 
 /// The next writes of an outbox, for the log. Without writes, it only reads the [`Mark`], in either mode.
@@ -115,6 +115,8 @@ pub struct Terms {
     pub seen: Vec<Seen>,
     /// The condition that has failed on the node already, so that only [`Intent::otherwise`] may run.
     pub failed: Option<u32>,
+    /// Whether another copy of the write may have run. It then runs only if the exactly-once table can rule that out.
+    pub may_have_run: bool,
 }
 
 /// What a change may replace.
@@ -159,6 +161,28 @@ impl Replay {
         Mark::key(self.mark, self.node)
     }
 
+    /// Returns whether it only stores or deletes [copies of refusals](Handling::Copy).
+    #[must_use]
+    pub fn copies_refusals(&self) -> bool {
+        self.writes.first().is_some_and(|write| matches!(write.handling, Handling::Copy(_)))
+    }
+
+    /// Returns the records of these copies. `None` deletes one.
+    pub fn into_copies(self) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
+        self.writes.into_iter().filter_map(move |write| match write.handling {
+            Handling::Copy(value) => Some((refusal_key(Ticket { node: self.node, number: write.number }), value)),
+            _ => None,
+        })
+    }
+
+    /// Returns the request that runs it in the namespace with this name and id.
+    #[must_use]
+    pub fn into_request(self, name: NamespaceName, id: NamespaceId) -> DataRequest {
+        let mut request = DataRequest::new(name, Op::Replay(Box::new(self)));
+        request.options.namespace_id = Some(id);
+        request
+    }
+
     /// Returns the changes of all writes.
     pub fn changes(&self) -> impl Iterator<Item = &Action> {
         self.writes.iter().flat_map(ReplayedWrite::changes)
@@ -179,7 +203,7 @@ pub struct Mark {
     pub number: u64,
     /// The refusals of the last replay. The node stores them before it sends the next one.
     pub refused: Vec<(u64, Refusal)>,
-    /// The known causes of these refusals. They follow the other fields, if there are any.
+    /// The known causes of these refusals, and the writes that were [copies](super::Failed::AsCopy). They follow the other fields, if there are any.
     #[serde(skip)]
     pub causes: Vec<(u64, Cause)>,
 }
@@ -189,6 +213,13 @@ impl Mark {
     #[must_use]
     pub fn key(mark: MarkId, node: NodeId) -> Bytes {
         [row::OUTBOX_MARKS, &mark.0.to_be_bytes(), &node.0.to_be_bytes(), &[u8::MAX]].concat().into()
+    }
+
+    /// Returns whether a key is that of one of a node's marks.
+    #[must_use]
+    pub fn is_of(key: &[u8], node: NodeId) -> bool {
+        let id = key.strip_prefix(row::OUTBOX_MARKS).and_then(<[u8]>::first_chunk);
+        id.is_some_and(|id| Mark::key(MarkId(u64::from_be_bytes(*id)), node) == key)
     }
 
     /// Reads the value of a record. Without one, nothing has run.

@@ -43,6 +43,7 @@ pub enum Charge {
 pub struct ClientContext {
     client: Arc<Client>,
     namespaces: Mutex<BTreeMap<NamespaceName, Arc<NamespaceAccess>>>,
+    certificates: std::sync::OnceLock<Arc<[bytes::Bytes]>>,
 }
 
 #[derive(Debug)]
@@ -72,7 +73,22 @@ pub(crate) struct NamespaceAccess {
 
 impl ClientContext {
     pub(crate) fn new(gate: Arc<Gate>, requester: Requester) -> ClientContext {
-        ClientContext { client: Arc::new(Client { gate, requester }), namespaces: Mutex::default() }
+        ClientContext {
+            client: Arc::new(Client { gate, requester }),
+            namespaces: Mutex::default(),
+            certificates: Default::default(),
+        }
+    }
+
+    /// Notes the certificates that the client has shown, its own first.
+    pub fn note_certificates(&self, chain: Arc<[bytes::Bytes]>) {
+        self.certificates.set(chain).ok();
+    }
+
+    /// Returns these certificates. A write that outlasts the connection must not outlast their revocation.
+    #[must_use]
+    pub fn certificates(&self) -> Arc<[bytes::Bytes]> {
+        self.certificates.get().cloned().unwrap_or_default()
     }
 
     /// Returns who the client is.

@@ -41,6 +41,8 @@ pub trait Sensors: Send + Sync {
     fn fence(&self, generation: &Generation);
     /// Disconnects and refuses the nodes of other clusters.
     fn belong_to(&self, cluster: &ClusterIdentity);
+    /// Returns whether the node refuses a client with these certificates.
+    fn refuses(&self, chain: &[bytes::Bytes]) -> bool;
     /// Runs a request of this node on a member of its namespace.
     fn forward(&self, request: DataRequest, timeout: Duration) -> BoxFuture<'static, Result<Answer, Error>>;
 }

@@ -90,7 +90,7 @@ fn check_era(record: &NamespaceRecord, name: &NamespaceName, replay: &Replay) ->
     if era < replay.era {
         return Err(changing(name, "this node is reading the catalog"));
     }
-    if !replay.writes.is_empty() && (era != replay.era || record.mode != Mode::Strong) {
+    if !replay.writes.is_empty() && !replay.copies_refusals() && (era != replay.era || record.mode != Mode::Strong) {
         return Err(Error::InvalidRequest {
             why: "the replay belongs to an earlier history of the namespace".into(),
         });

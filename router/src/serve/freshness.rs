@@ -16,7 +16,7 @@ use std::{
 use duet_engine_eventual::Frontier;
 use duet_proto::{
     Age, Answer, Class, Consistency, DataRequest, Epoch, Error, Freshness, Meta, Mode, NamespaceId, NamespaceName,
-    Op, Stage, Token, planted_bug,
+    Op, Stage, Token, deferred::Defer, planted_bug,
 };
 use duet_store::stages;
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -228,6 +228,11 @@ impl Replica<'_> {
             age = age.min(self.age_of_last_write());
         }
         request.consistency = Consistency::Local;
+        // The outbox ends values itself, because it needs their versions.
+        let is_for_outbox = request.options.with_deferred || request.options.defer != Defer::Never;
+        if !is_for_outbox && !super::watch::has_contact(cluster, record) {
+            request.options.hides_ended_by_ms = cluster.clock.passed_ms().unwrap_or(0);
+        }
         let mut answer = engines::call(cluster, record, request, deadline).await?;
         answer.meta.age = if record.mode == Mode::Strong || is_bounded { age } else { age.min(answer.meta.age) };
         Ok(answer)

@@ -353,7 +353,7 @@ fn note(seen: &mut Vec<(NodeId, Hlc)>, node: NodeId, hlc: Hlc) {
     *seen = token.seen;
 }
 
-fn compacted(why: &str) -> Error {
+pub(super) fn compacted(why: &str) -> Error {
     Error::Compacted { why: why.into(), first: None }
 }
 

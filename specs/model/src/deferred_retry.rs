@@ -22,7 +22,7 @@ pub const KEPT: &str = "each ticket is in the data, waiting or refused";
 /// A property.
 pub const NOT_BOTH: &str = "no write is both refused and in effect";
 /// A property.
-pub const ORDER: &str = "a first copy overtakes no waiting write";
+pub const ORDER: &str = "no copy overtakes a waiting write";
 /// A property.
 pub const DRAIN: &str = "the outbox can become empty";
 
@@ -43,7 +43,9 @@ pub struct State {
     /// Whether an earlier write waits in the outbox.
     earlier_waits: bool,
     entry: Entry,
-    /// Whether the node remembers that it has proposed the request as an ordinary write.
+    /// Whether the entry says that another copy may have run.
+    is_uncertain: bool,
+    /// Whether the node remembers that a copy of the request may be in the log.
     noted: bool,
     /// The number of ordinary proposals that may still be committed.
     proposals: u8,
@@ -78,6 +80,8 @@ enum Entry {
     /// The log has handled the entry, and the node still has it.
     Handled,
     Refused,
+    /// The entry is listed, because the table cannot tell whether another copy has run.
+    MayHaveRun,
     Deleted,
 }
 
@@ -103,13 +107,14 @@ impl DeferredRetry {
             return;
         }
 
-        let is_barred = (is_retry && self.rules.keep(Rule::RetryNeverDeferred))
-            || (state.noted && self.rules.keep(Rule::ProposedNeverDeferred));
         let must_queue = state.earlier_waits && self.rules.keep(Rule::QueueBehindOutbox);
-        if !is_barred && (cut_off || must_queue) {
+        if cut_off || must_queue {
             state.entry = Entry::Waiting;
-        } else if !cut_off {
-            state.overtook |= state.earlier_waits && !is_barred;
+            state.is_uncertain = (is_retry && self.rules.keep(Rule::RetryIsUncertain))
+                || (state.noted && self.rules.keep(Rule::ProposedIsUncertain));
+            state.noted |= is_retry;
+        } else {
+            state.overtook |= state.earlier_waits;
             state.noted = true;
             state.proposals += 1;
         }
@@ -118,6 +123,8 @@ impl DeferredRetry {
     fn replay(&self, state: &mut State, condition_holds: bool) {
         if state.in_table && self.rules.keep(Rule::ReplaySkipsKnownId) {
             state.entry = Entry::Handled;
+        } else if state.is_uncertain && state.loss == Some(Loss::Table) {
+            state.entry = Entry::MayHaveRun;
         } else if condition_holds {
             state.entry = Entry::Handled;
             state.effects += 1;
@@ -215,16 +222,16 @@ impl Protocol for DeferredRetry {
                     "gets the known ticket"
                 } else if after.proposals > before.proposals {
                     "is proposed"
-                } else if after.entry != before.entry {
-                    "is deferred"
                 } else {
-                    "finds no quorum"
+                    "is deferred"
                 };
                 format!("{copy} arrives, and {fate}")
             }
             Action::Commit => format!("a proposal is committed, and {effect}"),
             Action::ReplayEarlier => "the earlier write is replayed".to_owned(),
-            Action::Replay { .. } if after.entry == Entry::Refused => "the entry is replayed, and refused".to_owned(),
+            Action::Replay { .. } if matches!(after.entry, Entry::Refused | Entry::MayHaveRun) => {
+                "the entry is replayed, and refused".to_owned()
+            }
             Action::Replay { .. } => format!("the entry is replayed, and {effect}"),
             Action::Trim => "the node deletes the entry".to_owned(),
             Action::Restart => "the node restarts".to_owned(),

@@ -197,10 +197,10 @@ rules! {
     QueueBehindOutbox = 14;
     /// A copy of a request that is waiting or refused gets the known ticket.
     KnownTicket = 14;
-    /// The retry of a copy with an unknown fate is never deferred.
-    RetryNeverDeferred = 14;
-    /// A node does not defer a request that it has proposed, even if the first copy arrives after a retry.
-    ProposedNeverDeferred = 14;
+    /// The entry of a retry runs only if the exactly-once table still covers the time of the first copy.
+    RetryIsUncertain = 14;
+    /// The same holds for a first copy that arrives after a retry.
+    ProposedIsUncertain = 14;
     /// The replay skips an entry whose id the exactly-once table knows.
     ReplaySkipsKnownId = 14;
     /// The replay adds the id of each entry that it runs to the exactly-once table.

@@ -79,13 +79,14 @@ pub struct Stored<'a> {
     namespace: NamespaceId,
     table: Option<&'a Table>,
     transaction: Option<&'a Overlay>,
+    time_ms: u64,
 }
 
 impl<'a> Stored<'a> {
     /// Returns the records in a view.
     #[must_use]
     pub fn new(view: &'a dyn View, namespace: NamespaceId) -> Stored<'a> {
-        Stored { view, namespace, table: None, transaction: None }
+        Stored { view, namespace, table: None, transaction: None, time_ms: 0 }
     }
 
     /// Returns the records of a table.
@@ -100,6 +101,12 @@ impl<'a> Stored<'a> {
         Stored { transaction: Some(transaction), ..self }
     }
 
+    /// Ends each record whose deadline has passed at a time, although the store still has it.
+    #[must_use]
+    pub fn at(self, time_ms: u64) -> Stored<'a> {
+        Stored { time_ms, ..self }
+    }
+
     fn own<'r>(&self, range: &'r KeyRange) -> impl Iterator<Item = (&'a Bytes, &'a Option<Record>)> + use<'a, 'r> {
         let changes = self.transaction.into_iter().flat_map(|changes| changes.range(range.start.clone()..));
         changes.take_while(|(key, _)| range.contains(key))
@@ -112,9 +119,12 @@ impl<'a> Stored<'a> {
     }
 }
 
-fn readable(records: Records<'_>) -> RowIter<'_> {
-    Box::new(records.map(|found| match found? {
-        (key, Ok(record)) => Ok((key, record)),
+fn readable(records: Records<'_>, time_ms: u64) -> RowIter<'_> {
+    Box::new(records.map(move |found| match found? {
+        (key, Ok(record)) => {
+            let record = record.at(&key, time_ms);
+            Ok((key, record))
+        }
         (key, Err(error)) => Err(Fault::Damaged(key, error)),
     }))
 }
@@ -126,18 +136,18 @@ impl Rows for Stored<'_> {
             (None, Some(table)) => table.get(self.view, key),
             (None, None) => read_record(self.view, self.namespace, key),
         };
-        found.map_err(|error| match error {
+        found.map(|record| record.map(|record| record.at(key, self.time_ms))).map_err(|error| match error {
             ReadError::Store(error) => error.into(),
             ReadError::Record(error) => Fault::Damaged(key.clone(), error),
         })
     }
 
     fn range(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
-        Ok(readable(records(self.view, self.namespace, range, self.unwritten(range))?))
+        Ok(readable(records(self.view, self.namespace, range, self.unwritten(range))?, self.time_ms))
     }
 
     fn range_reverse(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
-        Ok(readable(records_reverse(self.view, self.namespace, range, self.unwritten(range))?))
+        Ok(readable(records_reverse(self.view, self.namespace, range, self.unwritten(range))?, self.time_ms))
     }
 
     fn is_gap(&self, range: &KeyRange) -> Result<bool, Fault> {

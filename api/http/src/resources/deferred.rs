@@ -59,7 +59,7 @@ pub(crate) struct DeferredWrite {
     node: u32,
     /// `waiting` or `refused`.
     state: &'static str,
-    /// For a refused write: `changed`, `condition`, `wrong_type`, `invalid`, `denied`, `quota`, `switched` or `replaced`.
+    /// For a refused write: `changed`, `condition`, `wrong_type`, `invalid`, `denied`, `quota`, `switched`, `replaced` or `may_have_run`.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<&'static str>,
     /// The reason, for people.
@@ -113,6 +113,7 @@ impl From<duet_client::DeferredWrite> for DeferredWrite {
         let failed = write.cause.failed.and_then(|failed| match failed {
             Failed::Condition(at) => intent.conditions.get(at as usize).map(condition),
             Failed::Change(at) => intent.changes.get(at as usize).map(step),
+            Failed::AsCopy => None,
         });
         DeferredWrite {
             failed,

@@ -61,6 +61,7 @@ fn failed(write: &DeferredWrite) -> Option<Part> {
     match write.cause.failed? {
         Failed::Condition(at) => write.intent.conditions.get(at as usize).map(condition),
         Failed::Change(at) => write.intent.changes.get(at as usize).map(change),
+        Failed::AsCopy => None,
     }
 }
 

@@ -11,7 +11,7 @@ use duet_command::{
 use duet_proto::{
     NodeId, Record,
     deferred::{Mark, OutboxPage},
-    row::{OUTBOX_MARKS, is_bookkeeping},
+    row::is_bookkeeping,
     snapshot::{Capture, Coverage, SavedNamespace},
 };
 use duet_snapshot::Frame;
@@ -31,6 +31,7 @@ pub(super) async fn run(client: &Client, file: &Path, printer: Printer) -> Resul
         BTreeMap::from_iter(client.admin().namespaces().await?.into_iter().map(|info| (info.name.clone(), info)));
     let mut sources = Sources::new(client, false, false);
     let mut compared = 0;
+    let mut missing = 0;
     let mut found = 0;
     let mut outboxes = BTreeMap::<_, Vec<_>>::new();
     let mut marks = BTreeMap::new();
@@ -49,6 +50,7 @@ pub(super) async fn run(client: &Client, file: &Path, printer: Printer) -> Resul
                 "{0} is not compared, because the cluster has no namespace of this name; to see it: duet snapshot restore FILE {0}",
                 saved.name
             ));
+            missing += 1;
             continue;
         };
 
@@ -72,6 +74,13 @@ pub(super) async fn run(client: &Client, file: &Path, printer: Printer) -> Resul
         counted(found, "write"),
         counted(compared, "compared namespace")
     ));
+    if missing > 0 {
+        let why = format!(
+            "the list is incomplete, because the cluster lacks {} of the file",
+            counted(missing, "namespace")
+        );
+        return Err(Failure::incomplete(why));
+    }
     Ok(())
 }
 
@@ -95,13 +104,12 @@ async fn compare(
 ) -> Result<(u64, u64), Failure> {
     let mut found = 0;
     let mut mark = 0;
-    let end_of_mark = [&node.0.to_be_bytes()[..], &[u8::MAX]].concat();
     let mut print = |writes: Vec<LostWrite<'_>>| {
         found += writes.len() as u64;
         writes.iter().try_for_each(|write| printer.answer(write, || write.render()))
     };
     let mut add = |key: &Bytes, on_disk: Option<&_>, present: Option<&Record>| {
-        if key.strip_prefix(OUTBOX_MARKS).and_then(|rest| rest.get(8..)) == Some(&end_of_mark) {
+        if Mark::is_of(key, node) {
             mark = Mark::of(present.and_then(Record::live)).map_or(mark, |found| found.number.max(mark));
         }
         if is_bookkeeping(key) { Vec::new() } else { lost.add(key, on_disk, present) }

@@ -57,7 +57,16 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
         );
         return Err(Failure { message, ..Error::NamespaceExists { name: (*name).clone() }.into() });
     }
-    let is_foreign = !taken.is_empty() && is_of_another_cluster(client, &header, input.supplement()).await?;
+    let mut is_foreign = false;
+    if !taken.is_empty() {
+        let own = own_supplement(client).await?;
+        is_foreign = is_of_another_cluster(client, &own, &header, input.supplement()).await?;
+        for name in taken.iter().filter(|name| own.deferred.contains(name)) {
+            say(format!(
+                "writes that still wait for {name} will be refused as replaced; duet deferred {name} lists them"
+            ));
+        }
+    }
     let time = SavedTime::align(client, &header, input.supplement(), args.ignore_time).await?;
     let mut restorer = Restorer {
         time,
@@ -82,13 +91,21 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
     Ok(())
 }
 
+async fn own_supplement(client: &Client) -> Result<Supplement, ClientError> {
+    match ask(&client.admin(), None, SnapshotRequest::Supplement).await? {
+        SnapshotAnswer::Supplement(own) => Ok(own),
+        _ => Err(unexpected()),
+    }
+}
+
 /// Returns whether a snapshot has another cluster's name or authority.
-async fn is_of_another_cluster(client: &Client, header: &Header, saved: &Supplement) -> Result<bool, ClientError> {
-    let authority = match ask(&client.admin(), None, SnapshotRequest::Supplement).await {
-        Ok(SnapshotAnswer::Supplement(own)) => own.authority,
-        other => return Err(other.err().unwrap_or_else(unexpected)),
-    };
-    let has_other_authority = authority.zip(saved.authority).is_some_and(|(own, saved)| own != saved);
+async fn is_of_another_cluster(
+    client: &Client,
+    own: &Supplement,
+    header: &Header,
+    saved: &Supplement,
+) -> Result<bool, ClientError> {
+    let has_other_authority = own.authority.zip(saved.authority).is_some_and(|(own, saved)| own != saved);
     Ok(has_other_authority || client.topology().await?.cluster != header.cluster)
 }
 

@@ -141,7 +141,8 @@ fn put(key: &'static str, value: &'static str) -> Action {
 }
 
 fn checked(intent: Intent, seen: Vec<Seen>) -> ReplayedWrite {
-    let handling = Handling::Checked { terms: Terms { seen, failed: None }, otherwise: intent.otherwise.clone() };
+    let handling =
+        Handling::Checked { terms: Terms { seen, ..Terms::default() }, otherwise: intent.otherwise.clone() };
     ReplayedWrite { intent, handling, ..ReplayedWrite::default() }
 }
 

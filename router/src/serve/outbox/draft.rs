@@ -31,6 +31,8 @@ pub(super) struct Draft<'a> {
     pub(super) write: &'a Submission,
     pub(super) number: u64,
     pub(super) has_terms: bool,
+    /// Whether another copy of the write may be in the log.
+    pub(super) may_have_run: bool,
 }
 
 /// All targets of a write as this node shows them.
@@ -48,6 +50,11 @@ impl Draft<'_> {
         if !self.has_terms && !intent.otherwise.is_empty() {
             let why = "its deferred writes from before the upgrade must run first".into();
             return Err(Error::Unavailable { node: self.serving.cluster.config.me, why });
+        }
+        if self.may_have_run {
+            // An error of this node would say that the write has not run.
+            let drafted = self.of_sent().await;
+            return self.check_room(&drafted.0).map(|()| drafted);
         }
         let scene = self.show().await?;
         let failed = self.failed_condition(&scene);
@@ -97,6 +104,7 @@ impl Draft<'_> {
             refusal: None,
             terms: None,
             cause: Cause::default(),
+            certificate: None,
         };
 
         let mut seen = Vec::from_iter(intent.all_changes().map(|change| seen(change, scene)));
@@ -106,8 +114,10 @@ impl Draft<'_> {
             AbsenceIsExpiry,
             seen.iter_mut().for_each(|seen| seen.deadline_ms = seen.deadline_ms.and(Some(0)))
         );
+        let mut may_have_run = self.may_have_run;
+        planted_bug!(cluster, RetriesAreFirstCopies, may_have_run = false);
         if self.has_terms {
-            entry.terms = Some(Terms { seen, failed: None });
+            entry.terms = Some(Terms { seen, failed: None, may_have_run });
         } else {
             for Seen { unchanged, deadline_ms, .. } in seen {
                 let conditions =

@@ -63,8 +63,7 @@ pub(super) async fn run(turn: &mut Turn<'_>, writes: &mut VecDeque<Queued>) -> V
         let replayed = (first..).zip(sent).map(|(number, write)| replayed(number, write, until_ms)).collect();
         let mark = mark_id(cluster, id.namespace, true);
         let replay = Replay { node: cluster.config.me, mark, era, after: turn.numbers.mark, writes: replayed };
-        let mut request = DataRequest::new(outbox.rows.name.clone(), Op::Replay(Box::new(replay)));
-        request.options.namespace_id = Some(id.namespace);
+        let request = replay.into_request(outbox.rows.name.clone(), id.namespace);
 
         match timeout_at(until, dispatch::call(serving, &request, until)).await {
             Ok(Ok(Answer { outcome: Outcome::Fresh(ran), meta })) if ran.mark < first + ran.results.len() as u64 => {

@@ -6,8 +6,10 @@
 //!                 └─ writes wait, or no link ────┴────────► entry ─► sync ─► ticket
 //! ```
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
+use bytes::Bytes;
+use duet_gate::ClientContext;
 use duet_proto::{
     Answer, Class, DataRequest, EpochId, Error, Level, Meta, Outcome, Who,
     deferred::{Defer, Intent, Ticket},
@@ -32,10 +34,11 @@ pub(super) struct Queued {
 }
 
 /// A write that may be deferred.
-#[derive(Clone)]
 pub(super) struct Submission {
     pub(super) id: EpochId,
     pub(super) user: Who,
+    /// The certificates that its client has shown.
+    certificates: Arc<[Bytes]>,
     pub(super) request: DataRequest,
     pub(super) intent: Intent,
     /// The end of the wait for a result.
@@ -56,7 +59,7 @@ pub(super) enum Decision {
 /// Runs a write that allows a deferral. `ordinary` runs it without one.
 pub(crate) async fn write(
     serving: &Serving,
-    user: &Who,
+    client: &ClientContext,
     request: &DataRequest,
     ordinary: impl Future<Output = Result<Answer, Error>>,
     deadline: Instant,
@@ -83,15 +86,22 @@ pub(crate) async fn write(
     }
     // Under a steady load, the outbox would never become empty if new writes did not wait for its last entries.
     let is_empty = intake.becomes_empty(began + (until - began) / 2).await;
-    let Some(id) = id.filter(|_| !is_repeated) else {
+    let Some(id) = id.filter(|_| !is_repeated || knows_terms(cluster)) else {
         planted_bug!(cluster, OvertakesOutbox, return ordinary.await);
         // This write can neither queue behind the waiting writes nor overtake them.
         let why = "its earlier deferred writes must run first".into();
         return if is_empty { ordinary.await } else { Err(Error::Unavailable { node: cluster.config.me, why }) };
     };
 
-    let submission =
-        || Submission { id, user: user.clone(), request: request.clone(), intent: intent.clone(), until, deadline };
+    let submission = || Submission {
+        id,
+        user: client.requester().who.clone(),
+        certificates: client.certificates(),
+        request: request.clone(),
+        intent: intent.clone(),
+        until,
+        deadline,
+    };
     // Before feature level 6, no write is fresh. It is deferred only after a certain refusal.
     let is_ordinary_first = is_empty && !knows_terms(cluster);
     if !is_ordinary_first && let Some(answer) = intake.submit(submission()).await? {
@@ -121,7 +131,7 @@ struct Intake<'a> {
 }
 
 impl Intake<'_> {
-    /// Returns the ticket of an earlier copy. Without one, it notes that this copy may be in the log: no other may be deferred then.
+    /// Returns the ticket of an earlier copy. Without one, it notes that a copy may be in the log.
     async fn recognize(&self) -> Result<Option<Answer>, Error> {
         let Intake { cluster, outbox, .. } = self;
         let fault = |error: StoreError| error.at(cluster.config.me);
@@ -187,9 +197,10 @@ pub(super) async fn serve(serving: &Serving, outbox: &Outbox) {
 
         let mut writes = VecDeque::new();
         for Queued { write, reply } in queued {
-            match turn.earlier_copy(&write).map_err(|error| error.at(serving.cluster.config.me)).transpose() {
-                Some(decided) => drop(reply.send(decided)),
-                None => writes.push_back(Queued { write, reply }),
+            match turn.raise_numbers(write.id).and_then(|()| turn.entry_of_copy(&write)) {
+                Ok(None) => writes.push_back(Queued { write, reply }),
+                Ok(Some(number)) => drop(reply.send(Ok(Decision::Stored(number)))),
+                Err(error) => drop(reply.send(Err(error.at(serving.cluster.config.me)))),
             }
         }
 
@@ -215,46 +226,61 @@ pub(super) struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    /// Returns the decision that follows from another copy of a write.
-    fn earlier_copy(&mut self, write: &Submission) -> Result<Option<Decision>, StoreError> {
-        let Turn { serving, outbox, .. } = *self;
-        let cluster = &*serving.cluster;
-        let store = &**cluster.strong.store();
-        if self.numbers.above_copies_of != Some(write.id.namespace) {
-            let last = tickets::last_copy(store, write.id.namespace, cluster.config.me)?;
-            outbox.progress.send_modify(|progress| progress.totals.last = progress.totals.last.max(last));
-            self.numbers.above_copies_of = Some(write.id.namespace);
+    /// Continues the numbers after the refusals that a restore has brought.
+    fn raise_numbers(&mut self, id: EpochId) -> Result<(), StoreError> {
+        let cluster = &*self.serving.cluster;
+        if self.numbers.above_copies_of != Some(id.namespace) {
+            let last = tickets::last_copy(&**cluster.strong.store(), id.namespace, cluster.config.me)?;
+            self.outbox.progress.send_modify(|progress| progress.totals.last = progress.totals.last.max(last));
+            self.numbers.above_copies_of = Some(id.namespace);
         }
+        Ok(())
+    }
 
-        let Some(attempt) = &write.request.attempt else { return Ok(None) };
-        if let Some(number) = outbox.rows.number_of(store, attempt)? {
-            return Ok(Some(Decision::Stored(number)));
-        }
-        Ok(outbox.rows.was_proposed(store, attempt)?.then_some(Decision::Ordinary))
+    /// Returns the number of the entry that another copy of a write has got.
+    fn entry_of_copy(&self, write: &Submission) -> Result<Option<u64>, StoreError> {
+        let store = &**self.serving.cluster.strong.store();
+        write.request.attempt.map_or(Ok(None), |attempt| self.outbox.rows.number_of(store, &attempt))
     }
 
     /// Adds the entry of a write. One that was `sent` under a number may have run, so it gets an entry in any case.
     async fn store(&mut self, write: &Submission, sent: Option<u64>) -> Result<Decision, Error> {
         let Turn { serving, outbox, .. } = *self;
         let cluster = &*serving.cluster;
+        let store = &**cluster.strong.store();
+        let fault = |error: StoreError| error.at(cluster.config.me);
+        let has_terms = sent.is_some() || outbox.has_terms(cluster);
+        let attempt = write.request.attempt;
+        let may_have_run =
+            attempt.map_or(Ok(false), |attempt| outbox.rows.was_proposed(store, &attempt)).map_err(fault)?;
         if sent.is_none() {
             // Two copies may have been in the same queue.
-            if let Some(decided) = self.earlier_copy(write).map_err(|error| error.at(cluster.config.me))? {
-                return Ok(decided);
+            if let Some(number) = self.entry_of_copy(write).map_err(fault)? {
+                return Ok(Decision::Stored(number));
+            }
+            // A fresh copy leaves no row, but the replica has its answer.
+            if let Some(attempt) = attempt
+                && let Some(answer) = cluster.strong.answer_of(write.id, attempt).await
+            {
+                return Ok(Decision::Ran(answer?.into()));
             }
             // The ordinary way has the error for a full disk.
-            if cluster.monitor.sensors.get().is_some_and(|sensors| sensors.free() == 0) {
+            let is_full = cluster.monitor.sensors.get().is_some_and(|sensors| sensors.free() == 0);
+            if is_full || may_have_run && !has_terms {
                 return Ok(Decision::Ordinary);
             }
         }
 
         let mut totals = outbox.totals();
         let number = sent.unwrap_or(totals.last + 1);
-        let has_terms = sent.is_some() || outbox.has_terms(cluster);
-        let draft = Draft { serving, outbox, write, number, has_terms };
-        let (entry, effects) = if sent.is_some() { draft.of_sent().await } else { draft.checked().await? };
+        let draft = Draft { serving, outbox, write, number, has_terms, may_have_run };
+        let (mut entry, effects) = if sent.is_some() { draft.of_sent().await } else { draft.checked().await? };
 
         let mut batch = Batch::new();
+        if has_terms {
+            entry.certificate =
+                outbox.rows.note_certificates(store, &mut batch, &write.certificates).map_err(unknown)?;
+        }
         outbox.rows.add(&mut batch, &entry, &effects, &mut totals);
         if has_terms {
             let continued = self.numbers.issued.as_ref().filter(|series| series.end() + 1 == number);

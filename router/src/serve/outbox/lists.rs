@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::{
     Outbox, mark_id,
-    overlay::{WAITING, error_of, has_ended, local_read, value_after},
+    overlay::{WAITING, error_of, local_read, value_after},
 };
 use crate::{
     cluster::{Cluster, engines},
@@ -123,7 +123,8 @@ fn cannot_show() -> Fault {
 pub(super) struct Overlaid<'a> {
     outbox: &'a Outbox,
     store: &'a dyn View,
-    replica: Unexpired<'a>,
+    replica: Stored<'a>,
+    now_ms: Option<u64>,
     id: EpochId,
     mark: u64,
 }
@@ -142,7 +143,14 @@ impl<'a> Overlaid<'a> {
     }
 
     fn at(outbox: &'a Outbox, store: &'a dyn View, id: EpochId, mark: u64, now_ms: Option<u64>) -> Self {
-        Overlaid { outbox, store, replica: Unexpired { rows: Stored::new(store, id.namespace), now_ms }, id, mark }
+        Overlaid {
+            outbox,
+            store,
+            replica: Stored::new(store, id.namespace).at(now_ms.unwrap_or(0)),
+            now_ms,
+            id,
+            mark,
+        }
     }
 
     /// Returns the row that the waiting writes give a key or an element, if they change it.
@@ -162,7 +170,7 @@ impl<'a> Overlaid<'a> {
                 Ok::<_, Fault>(duet_typed::get(&self.replica, element)?.map(|item| item.value))
             })
         };
-        let value = value_after(&effects, self.mark, self.replica.now_ms, replica)?;
+        let value = value_after(&effects, self.mark, self.now_ms, replica)?;
         let part = Part { writer: Writer::default(), slot: Slot::Value };
         let key = element.map_or_else(|| target.clone(), |element| row::part_key(&element, part));
         Ok(Some((key, value.map_or(Record::tombstone(WAITING), |value| Record::value(WAITING, value)))))
@@ -217,31 +225,5 @@ impl Rows for Overlaid<'_> {
 
     fn range_reverse(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
         self.merged(range, true)
-    }
-}
-
-/// The rows of a replica, in which each TTL that is over has ended.
-struct Unexpired<'a> {
-    rows: Stored<'a>,
-    now_ms: Option<u64>,
-}
-
-impl Unexpired<'_> {
-    fn end(&self, key: &Bytes, record: Record) -> Record {
-        if has_ended(record.deadline(), self.now_ms) { record.ended(key) } else { record }
-    }
-}
-
-impl Rows for Unexpired<'_> {
-    fn get(&self, key: &Bytes) -> Result<Option<Record>, Fault> {
-        Ok(self.rows.get(key)?.map(|record| self.end(key, record)))
-    }
-
-    fn range(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
-        Ok(Box::new(self.rows.range(range)?.map_ok(|(key, record)| (key.clone(), self.end(&key, record)))))
-    }
-
-    fn range_reverse(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
-        Ok(Box::new(self.rows.range_reverse(range)?.map_ok(|(key, record)| (key.clone(), self.end(&key, record)))))
     }
 }

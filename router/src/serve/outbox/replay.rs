@@ -14,10 +14,9 @@ use std::{
 };
 
 use duet_proto::{
-    Action, DataRequest, EpochId, Error, KeyRange, Lifetime, Mode, NamespaceId, Op, Outcome, Recorded, TypedAction,
-    Who,
-    deferred::{Era, Handling, Mark, MarkId, Refusal, Replay, ReplayedWrite},
-    enrolment::{EnrolledKey, KeyOwner, server_of_admin},
+    Action, DataRequest, EpochId, Error, KeyRange, Lifetime, Mode, NamespaceId, Outcome, Recorded, TypedAction, Who,
+    deferred::{Era, Failed, Handling, Mark, MarkId, Refusal, Replay, ReplayedWrite},
+    enrolment::{EnrolledKey, Fingerprint, KeyOwner, server_of_admin},
     planted_bug,
     portion::Portion,
     row,
@@ -89,7 +88,15 @@ fn forget_proposals(cluster: &Cluster) -> Result<(), StoreError> {
 async fn drain(cluster: &Cluster, outbox: &Outbox) {
     let mut progress = outbox.progress.subscribe();
     while progress.wait_for(|progress| progress.totals.waiting > 0).await.is_ok() {
-        let mut drain = Drain { cluster, outbox, known: None, knows_rules: false, most: REPLAYED.get(), unfit: None };
+        let mut drain = Drain {
+            cluster,
+            outbox,
+            known: None,
+            knows_rules: false,
+            most: REPLAYED.get(),
+            unfit: None,
+            copies: BTreeSet::new(),
+        };
         while outbox.totals().waiting > 0 {
             let first = outbox.totals().first;
             let is_linked = drain.record().is_none_or(|record| !is_cut_off(cluster, &record));
@@ -132,6 +139,8 @@ struct Drain<'a> {
     most: usize,
     /// The entry that has exceeded a quota alone.
     unfit: Option<u64>,
+    /// The entries that the log has skipped, because another copy had run.
+    copies: BTreeSet<u64>,
 }
 
 #[derive(Clone, Copy)]
@@ -299,6 +308,7 @@ impl Drain<'_> {
     fn prepare(&self, entries: Vec<Entry>) -> Result<Vec<ReplayedWrite>, Error> {
         let cluster = self.cluster;
         let mut client = None;
+        let mut revoked = BTreeMap::new();
         let mut writes = Vec::with_capacity(entries.len());
         for mut entry in entries {
             client.take_if(|(client, _): &mut (Arc<duet_gate::ClientContext>, bool)| {
@@ -307,8 +317,13 @@ impl Drain<'_> {
             let (client, is_withdrawn) = client.get_or_insert_with(|| {
                 (cluster.gate().context(entry.requester()), is_withdrawn(&cluster.view(), &entry.user))
             });
+            let is_revoked = match entry.certificate {
+                Some(certificate) if let Some(known) = revoked.get(&certificate) => *known,
+                Some(certificate) => *revoked.entry(certificate).or_insert(self.is_revoked(certificate)?),
+                None => false,
+            };
             let refusal = match client.check(&self.outbox.rows.name, &entry.intent.to_op()) {
-                Ok(()) if *is_withdrawn => Some(Refusal::Denied),
+                Ok(()) if *is_withdrawn || is_revoked => Some(Refusal::Denied),
                 Ok(()) => (self.unfit == Some(entry.number)).then_some(Refusal::Quota),
                 Err(Error::Denied(_) | Error::Unauthorized { .. }) => Some(Refusal::Denied),
                 Err(error) => return Err(error),
@@ -338,12 +353,21 @@ impl Drain<'_> {
         Ok(writes)
     }
 
+    /// Returns whether the node would now refuse the certificate with which a client has deferred a write.
+    fn is_revoked(&self, certificate: Fingerprint) -> Result<bool, Error> {
+        let cluster = self.cluster;
+        let chain = self.outbox.rows.certificates(&**cluster.strong.store(), certificate);
+        let chain = chain.map_err(|error| error.at(cluster.config.me))?;
+        Ok(cluster.monitor.sensors.get().zip(chain).is_some_and(|(sensors, chain)| sensors.refuses(&chain)))
+    }
+
     /// Takes the time that an entry has waited off its TTLs. A put whose time is over only deletes the value that it has replaced.
     fn shorten_ttls(&self, entry: &mut Entry) -> Result<(), StoreError> {
         // An unconfirmed time must not end a value early.
         let Some(now_ms) = self.cluster.clock.passed_ms().filter(|_| entry.is_time_confirmed) else { return Ok(()) };
         let waited_ms = now_ms.saturating_sub(entry.deferred_ms);
-        let (id, number) = (entry.id(), entry.number);
+        let id = entry.id();
+        let number = entry.number;
         for change in entry.intent.changes.iter_mut().chain(&mut entry.intent.otherwise) {
             let later_ttl =
                 |key| self.outbox.rows.effects(&**self.cluster.strong.store(), id, &row::life_key(key), number);
@@ -366,17 +390,15 @@ impl Drain<'_> {
         let me = cluster.config.me;
         let name = &self.outbox.rows.name;
         let replay = Replay { node: me, mark: place.mark, era: place.era, after, writes };
-        let mut request = DataRequest::new(name.clone(), Op::Replay(Box::new(replay)));
-        request.options.namespace_id = Some(place.present);
+        let request = replay.into_request(name.clone(), place.present);
 
         let Outcome::Value(found) = forward(cluster, request, bytes).await? else {
             return Err(Error::Internal { node: me, why: "a replay has another answer".into() });
         };
         // A recovery may have undone the replay since.
-        let Some(record) = self.record().filter(|record| (record.id, record.era()) == (place.present, place.era))
-        else {
+        if self.record().is_none_or(|record| (record.id, record.era()) != (place.present, place.era)) {
             return Err(engines::changing(name, "its history has just changed"));
-        };
+        }
 
         let mark = Mark::of(found.as_ref().map(|(_, value)| value))?;
         let causes = BTreeMap::from_iter(mark.causes);
@@ -391,14 +413,11 @@ impl Drain<'_> {
         planted_bug!(cluster, RefusalsForgotten, refused.clear());
         if !refused.is_empty() {
             // After a crash, the mark still has these refusals, so their copies are sent again.
-            let copied = refused.iter().filter(|(entry, _)| entry.terms.is_some() && place.origin == place.present);
-            let copy = |(entry, refusal): &(Entry, _)| {
-                (entry.number, Some(Entry { refusal: *refusal, ..entry.clone() }.listed(me)))
-            };
-            tickets::send_copies(cluster, name, &record, me, copied.map(copy).collect()).await?;
-            self.settle(refused).await?;
+            self.refuse(refused).await?;
             self.outbox.sync(cluster).await.map_err(|error| error.at(me))?;
         }
+        let copies = causes.into_iter().filter(|(_, cause)| cause.failed == Some(Failed::AsCopy));
+        self.copies.extend(copies.map(|(number, _)| number));
         self.known = Some(KnownMark { place, number: mark.number });
         Ok(())
     }
@@ -406,7 +425,20 @@ impl Drain<'_> {
     /// Refuses the next entries of an epoch that has ended.
     async fn refuse_all(&self, id: EpochId, refusal: Refusal) -> Result<(), Error> {
         let entries = self.waiting(0, REPLAYED.get(), |entry| entry.id() == id)?;
-        self.settle(entries.into_iter().map(|entry| (entry, Some(refusal))).collect()).await
+        self.refuse(entries.into_iter().map(|entry| (entry, Some(refusal))).collect()).await
+    }
+
+    /// Stores refusals. The namespace that has the name now gets their copies first.
+    async fn refuse(&self, refused: Vec<(Entry, Option<Refusal>)>) -> Result<(), Error> {
+        let me = self.cluster.config.me;
+        if let Some(record) = self.record() {
+            let copy = |(entry, refusal): &(Entry, _)| {
+                (entry.number, Some(Entry { refusal: *refusal, ..entry.clone() }.listed(me)))
+            };
+            let copies = refused.iter().filter(|(entry, _)| entry.terms.is_some()).map(copy).collect();
+            tickets::send_copies(self.cluster, &self.outbox.rows.name, &record, me, copies).await?;
+        }
+        self.settle(refused).await
     }
 
     /// Ends the wait of entries. Those without a refusal have run.
@@ -429,13 +461,18 @@ impl Drain<'_> {
             match refusal {
                 Some(refusal) => outbox.rows.refuse(&mut batch, entry, refusal, &mut totals),
                 None => {
-                    // The node has shown the wrong part of a fresh write. No event would undo that, so watchers must begin again.
-                    if outbox.rows.shows_otherwise(&**cluster.strong.store(), &entry).map_err(fault)? {
+                    // The node has shown a write twice, or its wrong part. No event would undo that, so watchers must begin again.
+                    if self.copies.contains(&entry.number)
+                        || outbox.rows.shows_otherwise(&**cluster.strong.store(), &entry).map_err(fault)?
+                    {
                         outbox.rows.note_dismissed(&mut batch, entry.number, true);
                     }
                     outbox.rows.delete(&mut batch, &entry, &mut totals);
                 }
             }
+        }
+        if totals.waiting == 0 {
+            outbox.rows.forget_certificates(&**cluster.strong.store(), &mut batch).map_err(fault)?;
         }
         outbox.write(cluster, batch, totals).map_err(fault)
     }

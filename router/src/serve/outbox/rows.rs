@@ -10,6 +10,7 @@
 //!   outbox/ i · name · number                               the last ticket of the series that begins with this one
 //!   outbox/ d · name · number                               this write has left the list, not as it was shown: whether it has run
 //!   outbox/ x · name · time · number                        a note: a plain value of this waiting entry ends at this time
+//!   outbox/ c · name · fingerprint                          the certificates of a client whose entries wait
 //! ```
 
 use std::ops::RangeInclusive;
@@ -19,6 +20,7 @@ use duet_proto::{
     Action, Condition, Epoch, EpochId, KeyRange, Lifetime, NamespaceId, NamespaceName, NodeId, Requester, SessionId,
     Who, WriteId,
     deferred::{Cause, DeferredWrite, Intent, Refusal, Terms, Ticket},
+    enrolment::Fingerprint,
     escape, frame, unescape,
 };
 use duet_store::{Batch, Family, StoreError, View, layout};
@@ -35,6 +37,7 @@ const RESERVED: u8 = b'r';
 const ISSUED: u8 = b'i';
 const DISMISSED: u8 = b'd';
 const ENDING: u8 = b'x';
+const CERTIFICATES: u8 = b'c';
 
 /// A deferred write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,11 +56,14 @@ pub(super) struct Entry {
     pub(super) intent: Intent,
     pub(super) refusal: Option<Refusal>,
     /// What the node has seen. From feature level 6 on, this takes the place of the two lists of conditions. In the row, it follows
-    /// the other fields, together with the second part of the intent and the cause.
+    /// the other fields, together with the second part of the intent and the last two.
     #[serde(skip)]
     pub(super) terms: Option<Terms>,
     #[serde(skip)]
     pub(super) cause: Cause,
+    /// The fingerprint of its client's certificate.
+    #[serde(skip)]
+    pub(super) certificate: Option<Fingerprint>,
 }
 
 impl Entry {
@@ -103,12 +109,13 @@ impl Entry {
     }
 
     fn decode(key: &[u8], value: &Bytes) -> Result<Entry, StoreError> {
-        let (mut entry, tail): (Entry, Option<(Terms, Vec<Action>, Cause)>) =
+        let (mut entry, tail): (Entry, Option<(Terms, Vec<Action>, Cause, _)>) =
             frame::decode_with_tail(&layout::unguard(key, value)?).map_err(unreadable)?;
-        if let Some((terms, otherwise, cause)) = tail {
+        if let Some((terms, otherwise, cause, certificate)) = tail {
             entry.terms = Some(terms);
             entry.intent.otherwise = otherwise;
             entry.cause = cause;
+            entry.certificate = certificate;
         }
         Ok(entry)
     }
@@ -178,7 +185,7 @@ impl Rows {
     fn put_entry(&self, batch: &mut Batch, entry: &Entry) {
         let key = self.entry_key(entry.number);
         match &entry.terms {
-            Some(terms) => put(batch, key, &(entry, terms, &entry.intent.otherwise, entry.cause)),
+            Some(terms) => put(batch, key, &(entry, terms, &entry.intent.otherwise, entry.cause, entry.certificate)),
             None => put(batch, key, entry),
         }
     }
@@ -294,6 +301,35 @@ impl Rows {
         Ok(store.get(Family::Node, &self.attempt_key(PROPOSED, attempt))?.is_some())
     }
 
+    // Certificates.
+
+    /// Keeps the certificates of a client for its waiting entries, and returns their name.
+    pub(super) fn note_certificates(
+        &self,
+        store: &dyn View,
+        batch: &mut Batch,
+        chain: &[Bytes],
+    ) -> Result<Option<Fingerprint>, StoreError> {
+        let Some(name) = chain.first().map(|own| Fingerprint::of(own)) else { return Ok(None) };
+        let key = self.certificates_key(name);
+        if store.get(Family::Node, &key)?.is_none() {
+            put(batch, key, &chain);
+        }
+        Ok(Some(name))
+    }
+
+    pub(super) fn certificates(&self, store: &dyn View, name: Fingerprint) -> Result<Option<Vec<Bytes>>, StoreError> {
+        get(store, &self.certificates_key(name))
+    }
+
+    pub(super) fn forget_certificates(&self, store: &dyn View, batch: &mut Batch) -> Result<(), StoreError> {
+        let (from, to) = layout::prefix_range(self.prefix(CERTIFICATES));
+        for row in store.scan(Family::Node, &from, Some(&to))? {
+            batch.delete(Family::Node, row?.0);
+        }
+        Ok(())
+    }
+
     // Effects.
 
     /// Returns the first and the last effect on a target above a mark. Deleted rows are below the mark, so no scan passes them.
@@ -383,6 +419,10 @@ impl Rows {
         let mut key = self.prefix(kind);
         key.put_u64(number);
         key.into()
+    }
+
+    fn certificates_key(&self, name: Fingerprint) -> Bytes {
+        [&self.prefix(CERTIFICATES)[..], &name.0].concat().into()
     }
 
     fn ending_key(&self, end_ms: u64, number: u64) -> Bytes {

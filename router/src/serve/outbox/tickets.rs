@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duet_proto::{
-    DataRequest, Error, KeyRange, Mode, NamespaceId, NamespaceName, NodeId, Op,
+    Error, KeyRange, NamespaceId, NamespaceName, NodeId,
     deferred::{
         DeferredWrite, DetailedPage, Handling, OutboxPage, OutboxRequest, PageSummary, Replay, ReplayedWrite, Ticket,
         refusal_keys,
@@ -53,15 +53,10 @@ pub(crate) async fn answer(
     };
 
     let (mut from, to) = match request {
-        OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun(number)
-            if let Some(write) = read(OutboxRequest::Find(number)).await?.writes.pop()
-                && write.refusal.is_none() =>
-        {
-            return Err(Error::InvalidRequest {
-                why: format!("the write {} still waits; only a refused write can be dismissed", write.ticket),
-            });
+        OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun(number) => {
+            read(OutboxRequest::Find(number)).await?.writes.iter().try_for_each(DeferredWrite::check_refused)?;
+            (number, number)
         }
-        OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun(number) => (number, number),
         OutboxRequest::DismissRange { from, to } => (from, to),
         _ => return read(request).await,
     };
@@ -102,7 +97,7 @@ pub(crate) fn read_all<E: From<StoreError>>(
     Ok(())
 }
 
-/// Stores or deletes the copies of refusals. An eventual namespace keeps those that it has.
+/// Stores or deletes the copies of refusals.
 pub(super) async fn send_copies(
     cluster: &Cluster,
     name: &NamespaceName,
@@ -110,7 +105,7 @@ pub(super) async fn send_copies(
     node: NodeId,
     copies: Vec<(u64, Option<DeferredWrite>)>,
 ) -> Result<(), Error> {
-    if copies.is_empty() || record.mode != Mode::Strong || !knows_terms(cluster) {
+    if copies.is_empty() || !knows_terms(cluster) {
         return Ok(());
     }
     let encode = |write| frame::encode(&DetailedPage::from(OutboxPage::of(vec![write])));
@@ -120,9 +115,7 @@ pub(super) async fn send_copies(
     let writes = copies.into_iter().map(write).collect();
 
     let replay = Replay { node, mark: mark_id(cluster, record.id, true), era: record.era(), after: 0, writes };
-    let mut request = DataRequest::new(name.clone(), Op::Replay(Box::new(replay)));
-    request.options.namespace_id = Some(record.id);
-    replay::forward(cluster, request, bytes).await.map(drop)
+    replay::forward(cluster, replay.into_request(name.clone(), record.id), bytes).await.map(drop)
 }
 
 /// Returns the highest number among a node's copied refusals, or 0. A restore may have brought those of another cluster.
@@ -229,11 +222,6 @@ impl Tickets {
         let store = &**cluster.strong.store();
         let numbers = Vec::from_iter(writes.iter().map(|write| write.ticket.number));
         if let Some(record) = &self.record {
-            let is_copy = |number| !matches!(&self.outbox, Some(outbox) if matches!(outbox.rows.entry(store, number), Ok(Some(_))));
-            if record.mode != Mode::Strong && numbers.iter().copied().any(is_copy) {
-                let why = "the refusals of a lost node can be dismissed only in strong mode".into();
-                return Err(Error::Unsupported { mode: record.mode, why });
-            }
             send_copies(cluster, name, record, self.node, numbers.iter().map(|number| (*number, None)).collect())
                 .await?;
         }

@@ -23,7 +23,7 @@ use super::{
     overlay::{Target, WAITING, error_of, local_read},
     rows::{Entry, Totals},
 };
-use crate::serve::{Serving, dispatch};
+use crate::serve::{Serving, dispatch, watch::compacted};
 
 /// Stands for the last entry that was returned, while the waiting writes follow the present entries of the replica.
 const REPLICA_DONE: &[u8] = &[u8::MAX; 8];
@@ -274,8 +274,4 @@ fn event_of(rows: &Overlaid<'_>, target: Target) -> Result<WatchEvent, Fault> {
         previous_attributes: none,
         revision: 0,
     }))
-}
-
-fn compacted(why: &str) -> Error {
-    Error::Compacted { why: why.into(), first: None }
 }

@@ -102,9 +102,6 @@ fn a_cut_off_node_defers_writes_and_they_run_once_or_are_refused() -> Result<()>
     served.cluster.kill(1)?;
     served.cluster.revive(1)?;
     assert_eq!(defer(&served, "POST ns/stock/counters/visits?defer=repeated", &key), visit);
-    let unknown =
-        served.send(1, "POST ns/stock/counters/visits?defer=repeated&timeout=1s", &["-HIdempotency-Key: other"]);
-    assert!(unknown.is("503") || unknown.is("504"), "{}", unknown.head);
 
     // Both the namespace and the request must opt in, and only readers who ask see what waits.
     served.script(

@@ -137,7 +137,7 @@ pub(super) async fn decided(
     .await
 }
 
-async fn ask(client: &Client, request: EnrolmentAdmin) -> Result<Enrolments, String> {
+pub(super) async fn ask(client: &Client, request: EnrolmentAdmin) -> Result<Enrolments, String> {
     let admin = AdminHandle::new(client.routing());
     match until(async || admin.run(Admin::Enrolment(request.clone().into())).await.map_err(text)).await?.response {
         Response::Enrolments(all) => Ok(*all),

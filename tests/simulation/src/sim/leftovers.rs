@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use duet_client::{
-    Batch, Check, Client, ClientError, Element, Fate, Grant, Grantee, Namespace, NewNamespace, Right, SettingsChange,
-    Submitted,
+    Batch, Check, Client, ClientError, Consistency, Element, Fate, Grant, Grantee, KeyRange, Namespace, NewNamespace,
+    Right, ScanLimit, SettingsChange, Submitted,
 };
 use duet_proto::{
     Mode, NodeId, Phase, Role,
     deferred::{Refusal, Ticket},
     portion::Shrunk,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{
     Bug, Finding,
@@ -52,9 +52,18 @@ pub fn run_deferred_leftovers(seed: u64, planted: Option<Bug>) -> Result<(), Fin
         // With a quorum, the call is an ordinary write.
         let submitted = warehouse.batch().set_counter("tea", 1).run_or_defer().await;
         check(matches!(submitted, Ok(Submitted::Committed(_))), &format!("with a quorum: {submitted:?}"))?;
+        let brief =
+            warehouse.batch().put_for("pass", "v", 3 * BEAT).add("guests", 1).expire("guests", Some(3 * BEAT));
+        brief.run().await.map_err(text)?;
         sleep(Duration::from_secs(2)).await;
         set_link(&mut run, false);
         sleep(Duration::from_secs(8)).await;
+        expect_ended(&warehouse.consistency(Consistency::Local)).await?;
+
+        // The nodes behind the broken link are soon given up.
+        let began = Instant::now();
+        let fate = warehouse.fate(Ticket { node: NodeId(1), number: 1 }).await;
+        check(fate.is_err() && began.elapsed() <= BEAT, &format!("after {:?}, a fate is {fate:?}", began.elapsed()))?;
 
         // Both the namespace and the request must opt in.
         let plain = seller.namespace("plain").map_err(text)?;
@@ -69,7 +78,7 @@ pub fn run_deferred_leftovers(seed: u64, planted: Option<Bug>) -> Result<(), Fin
         change_namespaces(&operator, &saved).await?;
         set_link(&mut run, true);
 
-        for ((name, refusal), ticket) in FATES.into_iter().zip(tickets) {
+        for ((name, refusal), ticket) in FATES.into_iter().zip(tickets.clone()) {
             let namespace = operator.namespace(name).map_err(text)?;
             expect_refused(&namespace, &Vec::from_iter(refusal.map(|refusal| (ticket, refusal)))).await?;
             if name != "deleted" {
@@ -84,6 +93,17 @@ pub fn run_deferred_leftovers(seed: u64, planted: Option<Bug>) -> Result<(), Fin
 
         // Refusals outlast a power failure, also without their namespace.
         run.world.crash(WAREHOUSE);
+        for ((name, refusal), ticket) in FATES.into_iter().zip(tickets) {
+            // Meanwhile, the other replicas know them.
+            if refusal.is_some() && name != "deleted" {
+                let namespace = operator.namespace(name).map_err(text)?;
+                let fate = until(async || namespace.fate(ticket).await.map_err(text)).await?;
+                check(
+                    fate.and_then(Fate::into_write).and_then(|write| write.refusal) == refusal,
+                    "a refusal has no copy",
+                )?;
+            }
+        }
         run.world.boot(WAREHOUSE).await?;
         let deleted = operator.namespace("deleted").map_err(text)?;
         let orphans = drained(&deleted).await?;
@@ -92,7 +112,11 @@ pub fn run_deferred_leftovers(seed: u64, planted: Option<Bug>) -> Result<(), Fin
         expect_refused(&deleted, &[]).await?;
 
         resolve(&shop).await?;
-        run_again_twice(&operator.namespace("switched").map_err(text)?).await?;
+        let switched = operator.namespace("switched").map_err(text)?;
+        run_again_twice(&switched).await?;
+        sleep(BEAT).await;
+        run.world.crash(WAREHOUSE);
+        check(switched.deferred().all().await.map_err(text)?.is_empty(), "a dismissed refusal keeps its copy")?;
         run.world.stop();
         Ok(())
     })
@@ -208,6 +232,16 @@ async fn run_again_twice(namespace: &Namespace) -> Result<(), String> {
     one.or(other).map_err(text)?;
     let sold = namespace.counter("sold").get().await.map_err(text)?;
     check(sold == Some(1), &format!("a write that ran again has sold {sold:?}"))
+}
+
+/// Checks that no read shows the values whose TTL has ended during the outage.
+async fn expect_ended(copy: &Namespace) -> Result<(), String> {
+    let pass = copy.get("pass").await.map_err(text)?;
+    let guests = copy.counter("guests").get().await.map_err(text)?;
+    let (scanned, _) = copy.scan_page(KeyRange::prefix("pass"), ScanLimit::default(), None).await.map_err(text)?;
+    let listed = copy.list(KeyRange::prefix("guests")).with_types().total().await.map_err(text)?;
+    let shown = (pass, guests, scanned.len(), listed);
+    check(shown == (None, None, 0, 0), &format!("a copy shows values whose TTL is over: {shown:?}"))
 }
 
 async fn defer(batch: Batch) -> Result<Ticket, String> {

@@ -10,7 +10,7 @@ use duet_client::{
     ActionResult, Check, Element, Failed, Fate, KeyRange, Mirror, Namespace, NewNamespace, SettingsChange, Submitted,
     Ticket,
 };
-use duet_proto::{Listed, NodeId, Role, portion::Shrunk};
+use duet_proto::{Action, Listed, NodeId, Role, portion::Shrunk};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep};
@@ -72,7 +72,8 @@ pub fn run_till(seed: u64, planted: Option<Bug>) -> Result<[(&'static str, usize
     let _small = Shrunk::by(seed);
     simulate(seed, async {
         let mut sites = Sites::start(seed, planted).await?;
-        let (till, office) = (sites.till.clone(), sites.office.clone());
+        let till = sites.till.clone();
+        let office = sites.office.clone();
         let shown = till.with_deferred();
         let mirror = shown.mirror("").await.map_err(text)?;
         let is_closed = Cell::new(false);
@@ -328,7 +329,8 @@ async fn write_on_both_sides(sites: &mut Sites, round: u32, rng: &mut ChaCha8Rng
     for (key, state) in states {
         let found = until(async || sites.office.get(key.clone()).await.map_err(text)).await?.map(|found| found.stamp);
         // After a refused delete of its own, the site expects no value, and so it replaces none.
-        let has_deleted = refused.iter().any(|write| matches!(&write.intent.changes[..], [duet_proto::Action::Delete { range, .. }] if range.start == key));
+        let deletes = |changes: &[Action]| matches!(changes, [Action::Delete { range, .. }] if range.start == key);
+        let has_deleted = refused.iter().any(|write| deletes(&write.intent.changes));
         let fault = if state.is_some() {
             "has replaced a value that its node had not seen"
         } else {

@@ -258,15 +258,20 @@ impl World {
     /// # Errors
     /// If it has no certificate, or its settings are refused.
     pub async fn client(&mut self, number: u32, role: Role) -> Result<Client, String> {
+        let name = format!("client-{number}");
+        let tls = tls(&mut self.authority, &self.cluster, Principal::Client { name, role })?;
+        self.client_with(number, tls).await
+    }
+
+    /// Connects a client that has its certificate already.
+    pub(super) async fn client_with(&mut self, number: u32, tls: Tls) -> Result<Client, String> {
         // Every other client knows a zone.
         let zone = self.zones.chars().cycle().nth(number as usize / 2).filter(|_| number.is_multiple_of(2));
         let builder = zone
             .and_then(|zone| zone.to_string().parse().ok())
             .into_iter()
             .fold(Client::builder(), duet_client::Builder::zone);
-        let name = format!("client-{number}");
-        let tls =
-            tls(&mut self.authority, &self.cluster, Principal::Client { name, role })?.with_calendar(self.calendar());
+        let tls = tls.with_calendar(self.calendar());
         let host = self.net.host(client_address(number));
         builder
             .endpoints(self.founders.values().cloned())

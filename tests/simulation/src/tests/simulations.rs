@@ -167,6 +167,7 @@ simulations! {
     rejoining, first 1, all 8: |seed, bug| sim::run_rejoining(seed, bug).map(scripted), [];
     long_outage, all 2: |seed, bug| sim::run_long_outage(seed, bug).map(scripted), [];
     deferred_rivals, first 1, all 6: |seed, bug| sim::run_rivals(seed, bug).map(scripted), [];
+    deferred_retries, first 1, all 4: |seed, bug| sim::run_deferred_retries(seed, bug).map(scripted), [];
     deferred_leftovers, first 1, all 3: |seed, bug| sim::run_deferred_leftovers(seed, bug).map(scripted), [];
     restore_under_faults, first 1, all 16: |seed, bug| sim::run_restore_under_faults(seed, bug).map(judged), [40 "judged writes"];
     recovery_under_faults, first 1, all 16: |seed, bug| sim::run_recovery_under_faults(seed, bug).map(judged), [40 "judged writes"];
