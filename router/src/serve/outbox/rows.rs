@@ -39,6 +39,9 @@ const DISMISSED: u8 = b'd';
 const ENDING: u8 = b'x';
 const CERTIFICATES: u8 = b'c';
 
+/// The fields of an entry that feature level 6 has added.
+type EntryTail = (Terms, Vec<Action>, Cause, Option<Fingerprint>);
+
 /// A deferred write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Entry {
@@ -109,7 +112,7 @@ impl Entry {
     }
 
     fn decode(key: &[u8], value: &Bytes) -> Result<Entry, StoreError> {
-        let (mut entry, tail): (Entry, Option<(Terms, Vec<Action>, Cause, _)>) =
+        let (mut entry, tail): (Entry, Option<EntryTail>) =
             frame::decode_with_tail(&layout::unguard(key, value)?).map_err(unreadable)?;
         if let Some((terms, otherwise, cause, certificate)) = tail {
             entry.terms = Some(terms);
