@@ -48,6 +48,12 @@ pub const NO_ANSWER: &str = "no answer in time; check that the node is running a
 /// The reason if the machine of a node says that no process has its port.
 const NO_PROCESS: &str = "no process uses this UDP port; check that the node is running and that the port is right";
 
+/// The reasons if one side finds the certificate of the other one outside its validity. Either clock may be the wrong one.
+const OWN_NOT_VALID: &str = "by the node's clock, this client's certificate has expired or is not valid yet; check the \
+                             clocks of both machines, and the certificate's validity";
+const NODE_NOT_VALID: &str = "by this machine's clock, the node's certificate has expired or is not valid yet; check \
+                              the clocks of both machines, and the node's log";
+
 /// The reason why a connection could not be opened.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -72,12 +78,18 @@ pub enum ConnectError {
         why: String,
     },
     /// One side refused the other.
-    #[error("the connection to {address} was refused: {refusal}")]
+    #[error("the connection to {address} was refused: {}", self.reason())]
     Refused {
         /// As given.
         address: String,
         /// Why.
         refusal: Refusal,
+    },
+    /// By the clock of this machine, the certificate of the node is not valid.
+    #[error("the connection to {address} was refused: {NODE_NOT_VALID}")]
+    NodeNotValidNow {
+        /// As given.
+        address: String,
     },
     /// Another node than the expected one has this address.
     #[error("{address} belongs to {found}, but {expected} was expected there")]
@@ -99,7 +111,9 @@ impl ConnectError {
             ConnectError::Tls(error) => error.to_string(),
             ConnectError::Address { source, .. } => source.to_string(),
             ConnectError::Unreachable { why, .. } => why.clone(),
+            ConnectError::Refused { refusal: Refusal::Expired, .. } => OWN_NOT_VALID.into(),
             ConnectError::Refused { refusal, .. } => refusal.to_string(),
+            ConnectError::NodeNotValidNow { .. } => NODE_NOT_VALID.into(),
             ConnectError::WrongServer { expected, found, .. } => {
                 format!("the address belongs to {found}, but {expected} was expected there")
             }
@@ -288,6 +302,10 @@ impl Connector {
         node: Option<NodeId>,
     ) -> Result<Connection, ConnectError> {
         let failed = |error: ConnectionError| match Refusal::of(&error) {
+            // An error of the transport is one that this side has found.
+            Some(Refusal::Expired) if matches!(error, ConnectionError::TransportError(_)) => {
+                ConnectError::NodeNotValidNow { address: address.to_owned() }
+            }
             Some(refusal) => ConnectError::Refused { address: address.to_owned(), refusal },
             None => ConnectError::Unreachable { address: address.to_owned(), why: error.to_string() },
         };

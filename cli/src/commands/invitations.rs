@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use duet_client::{Client, Identity};
+use duet_client::{Class, Client, Identity};
 use duet_command::{
     failure::Failure,
     output::{Printer, counted, moment, say, span, table},
@@ -30,7 +30,15 @@ const NAMED_SIGNERS: usize = 5;
 pub(super) async fn invite_node(client: &Client, args: &InviteNode, printer: Printer) -> Result<(), Failure> {
     let signer = (args.signer || args.no_signer).then_some(args.signer);
     let invitee = Invitee::Node { signer, replaces: args.replace, forgets: args.lost };
-    invite(client, invitee, &args.terms).await?.print(printer)
+    let mut invited = invite(client, invitee, &args.terms).await;
+    if let Err(failure) = &mut invited
+        && args.replace.is_some()
+        && matches!(failure.class, Some(Class::Retry | Class::Unknown))
+    {
+        failure.message +=
+            "; an invitation needs most nodes. If they are lost or refused for good, see: duet recover --help";
+    }
+    invited?.print(printer)
 }
 
 /// Runs `duet client`.

@@ -76,6 +76,7 @@ fn a_removed_node_stops_and_its_machine_joins_again() -> Result<()> {
     b.kill();
     until("a ticket", || Ok(c.run("duet put orders 7 paid --defer --only-nodes 3").is_ok()))?;
     c.run("duet put carts unsent y --only-nodes 3")?;
+    c.fails("duet node invite --replace 1 --lost --yes", "duet recover --help")?;
     c.kill();
     a.start()?;
     b.start()?;
