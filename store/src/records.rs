@@ -60,6 +60,54 @@ pub fn plain_records<'a>(
     })
 }
 
+/// The result of [`count_plain`].
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct PlainCount {
+    /// The number of values.
+    pub values: u64,
+    /// If the count has ended early: the first key that it has left out.
+    pub next: Option<Bytes>,
+}
+
+/// Counts the plain values of a range without copying or decoding them. It passes at most `most` records.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn count_plain(
+    view: &dyn View,
+    namespace: NamespaceId,
+    range: &KeyRange,
+    mut most: u64,
+) -> Result<PlainCount, StoreError> {
+    let mut values = 0;
+    for part in row::plain_parts(range) {
+        let (from, to) = rows_of(namespace, &part);
+        let mut next = None;
+        view.visit(Family::Data, &from, &to, &mut |row, record| {
+            if most == 0 {
+                next = Some(Bytes::copy_from_slice(row));
+                return false;
+            }
+            most -= 1;
+            values += u64::from(!layout::is_tombstone(record));
+            true
+        })?;
+        if let Some(row) = next {
+            return Ok(PlainCount { values, next: Some(layout::split_data_key(&row)?.1) });
+        }
+    }
+    Ok(PlainCount { values, next: None })
+}
+
+/// Returns the first row of a range of keys, and the first one after it.
+fn rows_of(namespace: NamespaceId, range: &KeyRange) -> (Bytes, Bytes) {
+    let to = match &range.end {
+        Some(end) => layout::data_key(namespace, end),
+        None => layout::after_prefix(&layout::namespace_prefix(namespace)),
+    };
+    (layout::data_key(namespace, &range.start), to)
+}
+
 /// A key and its record. The inner error means that the record is damaged.
 pub type Found = (Bytes, Result<Record, RecordError>);
 
@@ -71,11 +119,7 @@ impl<'a> Records<'a> {
         over: Overlay,
         reverse: bool,
     ) -> Result<Records<'a>, StoreError> {
-        let from = layout::data_key(namespace, &range.start);
-        let to = match &range.end {
-            Some(end) => layout::data_key(namespace, end),
-            None => layout::after_prefix(&layout::namespace_prefix(namespace)),
-        };
+        let (from, to) = rows_of(namespace, range);
         let stored: Scan<'a> = match reverse {
             _ if from >= to => Box::new(std::iter::empty()),
             true => view.scan_reverse(Family::Data, &from, Some(&to))?,
@@ -133,6 +177,28 @@ mod tests {
     use crate::{Batch, Store, memory::MemoryStore};
 
     proptest! {
+        #[test]
+        fn a_count_finds_the_values_of_a_list(
+            stored in prop::collection::btree_map(0u8..9, any::<bool>(), 0..9),
+            (from, to, most) in (0u8..9, prop::option::of(0u8..10), 0..9usize),
+        ) {
+            let store = MemoryStore::new();
+            let mut batch = Batch::new();
+            for (at, is_live) in stored {
+                let stamp = Stamp::default();
+                let record = if is_live { Record::value(stamp, "v".into()) } else { Record::tombstone(stamp) };
+                batch.put(Family::Data, layout::data_key(NamespaceId(7), &[at]), record.encode(&[at]));
+            }
+            batch.put(Family::Data, layout::data_key(NamespaceId(7), row::MARKERS), "no plain value");
+            store.write(batch).unwrap();
+
+            let range = KeyRange { start: vec![from].into(), end: to.map(|to| vec![to].into()) };
+            let mut listed = plain_records(&*store, NamespaceId(7), &range, Overlay::new()).map(Result::unwrap);
+            let values = listed.by_ref().take(most).filter(|(_, record)| record.as_ref().unwrap().live().is_some());
+            let expected = PlainCount { values: values.count() as u64, next: listed.next().map(|(key, _)| key) };
+            prop_assert_eq!(count_plain(&*store, NamespaceId(7), &range, most as u64), Ok(expected));
+        }
+
         #[test]
         fn changes_replace_stored_records(
             stored in prop::collection::btree_map(0u8..9, any::<u8>(), 0..9),

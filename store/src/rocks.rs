@@ -51,7 +51,7 @@ use self::{
 };
 use crate::{
     Batch, Edit, Family, FamilyTables, Level, RowRange, Scan, SideCache, Snapshot, Store, StoreError, StoreStats,
-    Tables, View, blocking_wait::blocking_wait, row_cache::RowCache,
+    Tables, View, Visitor, blocking_wait::blocking_wait, row_cache::RowCache,
 };
 
 /// The resources of the store. It uses them only as needed: an idle node stays well below 100 MiB.
@@ -297,6 +297,10 @@ impl View for RocksStore {
         Ok(entries(self.db.iterator_cf_opt(handle(&self.db, family)?, options, IteratorMode::End)))
     }
 
+    fn visit(&self, family: Family, from: &[u8], to: &[u8], visitor: Visitor<'_>) -> Result<(), StoreError> {
+        visit(self.db.raw_iterator_cf_opt(handle(&self.db, family)?, range_options(from, Some(to))), visitor)
+    }
+
     fn warm(&self, namespace: NamespaceId, keys: &mut dyn Iterator<Item = &Bytes>) {
         self.row_cache.warm(namespace, keys);
     }
@@ -497,6 +501,11 @@ impl View for RocksSnapshot {
         Ok(entries(self.snapshot.borrow_dependent().iterator_cf_opt(handle, options, IteratorMode::End)))
     }
 
+    fn visit(&self, family: Family, from: &[u8], to: &[u8], visitor: Visitor<'_>) -> Result<(), StoreError> {
+        let handle = handle(self.snapshot.borrow_owner(), family)?;
+        visit(self.snapshot.borrow_dependent().raw_iterator_cf_opt(handle, range_options(from, Some(to))), visitor)
+    }
+
     fn warm(&self, namespace: NamespaceId, keys: &mut dyn Iterator<Item = &Bytes>) {
         self.row_cache.warm(namespace, keys);
     }
@@ -526,6 +535,14 @@ fn entries<'a>(raw: DBIterator<'a>) -> Scan<'a> {
         let (key, value) = entry.map_err(|e| failure("a scan failed", &e))?;
         Ok((Bytes::from(key), Bytes::from(value)))
     }))
+}
+
+fn visit(mut rows: rocksdb::DBRawIterator<'_>, visitor: Visitor<'_>) -> Result<(), StoreError> {
+    rows.seek_to_first();
+    while rows.item().is_some_and(|(key, value)| visitor(key, value)) {
+        rows.next();
+    }
+    rows.status().map_err(|e| failure("a scan failed", &e))
 }
 
 /// Checks that the processor has the instructions for checksums that a release uses (`make

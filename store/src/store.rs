@@ -10,11 +10,14 @@ use crate::{Batch, Family, SideCache, StoreError};
 /// An iterator over keys and values in order. It reads them as needed and ends after an error.
 pub type Scan<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StoreError>> + Send + 'a>;
 
+/// A function that gets the key and the value of a row, and returns whether it wants the next one.
+pub type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
+
 /// Rows of a family, from the first key up to the second.
 pub type RowRange = (Family, Bytes, Bytes);
 
 /// A readable state of a store.
-pub trait View {
+pub trait View: Sync {
     /// Returns the value of a key.
     ///
     /// # Errors
@@ -33,6 +36,20 @@ pub trait View {
     /// # Errors
     /// [`StoreError::Corrupt`] or [`StoreError::Io`].
     fn scan_reverse(&self, family: Family, from: &[u8], to: Option<&[u8]>) -> Result<Scan<'_>, StoreError>;
+
+    /// Shows the rows of [`View::scan`] to a function, until it returns `false`. A store need not copy them for that.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] or [`StoreError::Io`].
+    fn visit(&self, family: Family, from: &[u8], to: &[u8], visitor: Visitor<'_>) -> Result<(), StoreError> {
+        for row in self.scan(family, from, Some(to))? {
+            let (key, value) = row?;
+            if !visitor(&key, &value) {
+                break;
+            }
+        }
+        Ok(())
+    }
 
     /// Brings the cached records of some keys into the processor's cache, because they are about to be read. Together they
     /// arrive sooner than one by one. This is only a hint, and never reads the disk.

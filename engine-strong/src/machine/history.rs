@@ -41,6 +41,9 @@ const RANGE_ROWS: Portion = Portion::new("compacted range", if cfg!(test) { 2 } 
 /// After passing this many rows of the history, a reader seeks the next one that it needs. A key may have millions.
 const PASSED: Portion = Portion::new("passed versions", if cfg!(test) { 2 } else { 16 }, 1);
 
+/// After this many entries beyond its page, a read counts the whole range again, in a way that is far cheaper for each entry.
+const COUNTED_BY_READING: Portion = Portion::new("entries counted by reading", if cfg!(test) { 2 } else { 64 }, 1);
+
 /// A record that was replaced.
 #[derive(Clone, Debug)]
 pub(super) struct Replaced {
@@ -423,10 +426,32 @@ pub(crate) fn page_at(
             page.records.push((key, timeline.complete(record)));
         } else if !count {
             break;
+        } else if total == page.records.len() as u64 + COUNTED_BY_READING.get() as u64
+            && let Some(all) = count_at(view, namespace, range, revision)?
+        {
+            total = all;
+            break;
         }
     }
     page.total = count.then_some(total);
     Ok(page)
+}
+
+/// Counts the plain values of a range as of a revision, without reading them. `None` if too much has changed since.
+fn count_at(
+    view: &dyn View,
+    namespace: NamespaceId,
+    range: &KeyRange,
+    revision: u64,
+) -> Result<Option<u64>, StoreError> {
+    let Some(before) = replaced_lately(view, namespace, range, revision)? else { return Ok(None) };
+    let mut total = duet_store::count_plain(view, namespace, range, u64::MAX)?.values;
+    for (key, record) in before.iter().filter(|(key, _)| !row::is_reserved(key)) {
+        let present = view.get(Family::Data, &layout::data_key(namespace, key))?;
+        total += u64::from(record.as_ref().is_some_and(|record| record.live().is_some()));
+        total -= u64::from(present.is_some_and(|row| !layout::is_tombstone(&row)));
+    }
+    Ok(Some(total))
 }
 
 /// Returns the changes of a range after a revision, and the revision up to which they are complete.

@@ -27,6 +27,16 @@ pub fn list(rows: &dyn Rows, op: &Op) -> Result<Outcome, Fault> {
 fn key_page(rows: &dyn Rows, scan: &KeyScan) -> Result<KeyPage, Fault> {
     let room = PAGE_BYTES.get().min(scan.limit.bytes as usize);
     let mut walk = Walk::new(rows, scan)?;
+    if scan.count_only
+        && !scan.reverse
+        && scan.folders_after.is_none()
+        && walk.next_typed.is_none()
+        && let Some(count) = rows.count_plain(&scan.range, scan.limit.entries.max(1).into())?
+    {
+        let rest = count.next.and_then(|next| scan.range.starting_at(next));
+        return Ok(KeyPage { count: count.values, rest, ..KeyPage::default() });
+    }
+
     let mut page = KeyPage::default();
     let mut size = 0;
 

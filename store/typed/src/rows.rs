@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 use duet_proto::{Error, KeyRange, NamespaceId, Record, RecordError};
-use duet_store::{Overlay, ReadError, Records, StoreError, Table, View, read_record, records, records_reverse};
+use duet_store::{
+    Overlay, PlainCount, ReadError, Records, StoreError, Table, View, count_plain, read_record, records,
+    records_reverse,
+};
 
 /// The reason why an operation has ended without changes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -63,6 +66,14 @@ pub trait Rows {
     /// # Errors
     /// If the store cannot be read.
     fn keys_of(&self, _prefix: &Bytes) -> Result<Option<Vec<Bytes>>, Fault> {
+        Ok(None)
+    }
+
+    /// Counts the plain values among the first records of a range, if this is cheaper than reading them.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    fn count_plain(&self, _range: &KeyRange, _most: u64) -> Result<Option<PlainCount>, Fault> {
         Ok(None)
     }
 
@@ -159,6 +170,11 @@ impl Rows for Stored<'_> {
         let first_own = self.transaction.and_then(|changes| changes.range::<Bytes, _>(prefix..).next());
         let table = self.table.filter(|_| first_own.is_none_or(|(key, _)| !key.starts_with(prefix)));
         Ok(table.map_or(Ok(None), |table| table.keys_of(self.view, prefix))?)
+    }
+
+    fn count_plain(&self, range: &KeyRange, most: u64) -> Result<Option<PlainCount>, Fault> {
+        let is_as_stored = self.time_ms == 0 && self.unwritten(range).is_empty();
+        Ok(is_as_stored.then(|| count_plain(self.view, self.namespace, range, most)).transpose()?)
     }
 
     fn written(&self, range: &KeyRange) -> Vec<Bytes> {
