@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use duet_client::{Client, ClientError, Error, KeyRange, Namespace, Stamp, Submitted, limits};
+use duet_client::{
+    ActionResult, Client, ClientError, Consistency, Error, KeyRange, Namespace, Stamp, Submitted, limits,
+};
 use duet_command::{
     connection::open,
     entries::{Listing, Row},
@@ -11,10 +13,12 @@ use duet_command::{
     output::{Printer, count, counted, on_terminal, say},
     prompt::{accept, confirm},
 };
+use duet_proto::{Action, Op, Outcome};
 use duet_report::text::{escape, shorten};
+use duet_routing::Routed;
 use duet_transfer::import::bar;
 use futures::{
-    Stream, StreamExt, TryStreamExt,
+    FutureExt, Stream, StreamExt, TryStreamExt,
     stream::{self, FuturesUnordered},
 };
 use serde::Serialize;
@@ -91,13 +95,16 @@ async fn range(client: &Client, args: &Del, printer: Printer) -> Result<(), Fail
     } else {
         let bar = bar(None);
         let namespace = args.writing.open(client, &args.namespace)?;
-        let result = delete(&namespace, keys, args.concurrency, |_, _, _| {
-            number += 1;
+        let mut note = |keys| {
+            number += keys;
             bar.set_message(counted(number, "key"));
-        });
-        result.await.inspect_err(|_| bar.finish_and_clear())?;
+        };
+        let result = match delete_in_parts(&namespace, &range, &mut note).await {
+            Ok(false) => delete_listed(&namespace, keys, range, args.concurrency, &mut note).await,
+            done => done.map(drop),
+        };
         bar.finish_and_clear();
-        number += delete_unseen(&namespace, range).await?;
+        result?;
     }
     let seconds = started.elapsed().as_secs_f64();
     let text = if args.dry_run {
@@ -110,13 +117,57 @@ async fn range(client: &Client, args: &Del, printer: Printer) -> Result<(), Fail
     printer.answer(&Deleted { keys: number, dry_run: args.dry_run, seconds }, || text)
 }
 
-/// Deletes the range itself, so that no late write brings a key back. Returns the number of keys that the list has missed.
-async fn delete_unseen(namespace: &Namespace, range: KeyRange) -> Result<u64, Failure> {
+/// Deletes a range of a strong namespace with few requests. Returns `false` if the keys must be deleted one by one.
+async fn delete_in_parts(
+    namespace: &Namespace,
+    range: &KeyRange,
+    note: &mut impl FnMut(u64),
+) -> Result<bool, Failure> {
+    // Only a strong namespace has a revision. Each part of an eventual range would pass the tombstones of all earlier parts.
+    if namespace.consistency(Consistency::Local).revision().await.is_err() {
+        return Ok(false);
+    }
+    let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
+    let mut deleted = 0;
+    loop {
+        let actions = vec![Action::Delete { range: range.clone(), limit: u32::MAX }];
+        let done = match namespace.routing().run(Op::Batch { actions }).await.map(|answer| answer.outcome) {
+            Ok(Outcome::Batch(done)) => done,
+            // The user may write only parts of the range.
+            Err(ClientError::Cluster(Error::Denied(_))) if deleted == 0 => return Ok(false),
+            Ok(_) => return Ok(false),
+            Err(error) => {
+                return Err(after_deletes(Failure::from(error).context("cannot delete the range"), deleted));
+            }
+        };
+        let Some(&ActionResult::Deleted { keys, more }) = done.results.first() else { return Ok(false) };
+        deleted += u64::from(keys);
+        note(keys.into());
+
+        if !more {
+            return Ok(true);
+        }
+        if interrupted.as_mut().now_or_never().is_some() {
+            return Err(after_deletes(Failure::failed("interrupted"), deleted));
+        }
+    }
+}
+
+/// Deletes the keys of a list, and then their range, so that no late write brings a key back.
+async fn delete_listed(
+    namespace: &Namespace,
+    keys: impl Stream<Item = Result<Bytes, Failure>>,
+    range: KeyRange,
+    concurrency: u32,
+    note: &mut impl FnMut(u64),
+) -> Result<(), Failure> {
+    delete(namespace, keys, concurrency, |_, _, _| note(1)).await?;
     match namespace.delete_range(range).await {
         // The user may write only parts of the range.
-        Err(ClientError::Cluster(Error::Denied(_))) => Ok(0),
-        deleted => Ok(deleted?),
+        Err(ClientError::Cluster(Error::Denied(_))) => {}
+        missed => note(missed?),
     }
+    Ok(())
 }
 
 /// Deletes keys side by side. `answered` gets the position, the key and the version of each one.
@@ -154,11 +205,13 @@ async fn delete(
             _ = &mut interrupted, if end.is_none() => end = Some(Err(Failure::failed("interrupted"))),
         }
     }
-    end.unwrap_or(Ok(())).map_err(|mut failure| {
-        if deleted > 0 {
-            let were = if deleted == 1 { "was" } else { "were" };
-            failure.message += &format!("; {} {were} deleted", counted(deleted, "key"));
-        }
-        failure
-    })
+    end.unwrap_or(Ok(())).map_err(|failure| after_deletes(failure, deleted))
+}
+
+fn after_deletes(mut failure: Failure, deleted: u64) -> Failure {
+    if deleted > 0 {
+        let were = if deleted == 1 { "was" } else { "were" };
+        failure.message += &format!("; {} {were} deleted", counted(deleted, "key"));
+    }
+    failure
 }

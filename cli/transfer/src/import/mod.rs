@@ -19,6 +19,7 @@ mod form;
 mod input;
 mod json;
 mod properties;
+mod puts;
 mod question;
 mod rows;
 mod state;
@@ -212,6 +213,7 @@ pub async fn import_file(client: &Client, args: &Import, trust: Trust) -> Result
     let elements = if trust == Trust::Own { Elements::Restore } else { Elements::Set };
     let target = Target {
         namespace,
+        puts: puts::SharedPuts::new(),
         elements,
         has_leases: revision.is_some(),
         is_restore: trust == Trust::Own,

@@ -27,6 +27,7 @@ use super::{
     Ahead, Found, Imported, Name, Record, TextPosition,
     effect::{Comparer, Effect},
     fault::named,
+    puts::SharedPuts,
     state::Progress,
 };
 use crate::args::Import;
@@ -56,6 +57,7 @@ pub(super) struct Writer<'a> {
 /// The namespace of an import, and how records are written there.
 pub(super) struct Target {
     pub(super) namespace: Namespace,
+    pub(super) puts: SharedPuts,
     pub(super) elements: Elements,
     /// Whether the namespace is strong. An eventual one knows a lease only by its values.
     pub(super) has_leases: bool,
@@ -121,17 +123,16 @@ impl Target {
         };
         match (name, left) {
             (_, Some(left)) if left < Duration::from_millis(1) => return Ok(false),
-            (Name::Key(key), None) => namespace.put(key, value).await?,
-            (Name::Key(key), Some(left)) => namespace.put_for(key, value, left).await?,
+            (Name::Key(key), left) => self.puts.run(namespace, key, value, left).await?,
             (Name::Element(element), left) => {
                 let key = element.key.clone();
                 let mut batch = namespace.batch();
                 batch.extend(self.elements.actions(element, value));
                 // A restore also removes a lifetime that was set after the backup.
                 let batch = if left.is_some() || self.is_restore { batch.expire(key, left) } else { batch };
-                batch.run().await?.stamp
+                batch.run().await?;
             }
-        };
+        }
         Ok(true)
     }
 
@@ -279,7 +280,10 @@ impl<'a> Writer<'a> {
             self.pending.pop_front();
         }
         self.bar.set_position(self.progress.done.offset);
-        self.bar.set_message(counted(self.progress.records, "record"));
+        // The text costs as much as the rest of a record's way.
+        if self.pending.is_empty() || self.progress.records.is_multiple_of(64) {
+            self.bar.set_message(counted(self.progress.records, "record"));
+        }
     }
 
     /// Saves the progress, if there is a file for it.
