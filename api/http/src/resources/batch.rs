@@ -78,6 +78,16 @@ struct StepResult {
     value: Option<Text>,
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<String>,
+    /// With a history, the revision of the last write, in decimal digits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<String>,
+    /// With a history, the number of writes since the key was created.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    writes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    written_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -103,7 +113,8 @@ pub(crate) async fn run(call: &Call) -> Answer {
         results => (true, results),
     };
     let version = done.stamp.to_string();
-    let results = Vec::from_iter(results.iter().map(result));
+    let namespace = call.namespace()?;
+    let results = Vec::from_iter(results.iter().map(|step| result(namespace, step)));
     document(BatchResult { held, version, results })
 }
 
@@ -158,11 +169,15 @@ fn numeric(key: Text, field: Option<Text>) -> Element {
     }
 }
 
-fn result(result: &ActionResult) -> StepResult {
+fn result(namespace: &duet_client::Namespace, result: &ActionResult) -> StepResult {
     match (result, first(Some(result))) {
         (_, Some((entry, known))) => StepResult {
             value: Some(Text(entry.value)),
             version: Some(entry.stamp.to_string()),
+            revision: known.revisions.map(|revisions| revisions.changed.to_string()),
+            writes: known.revisions.map(|revisions| revisions.writes),
+            lease: known.expiry.and_then(|expiry| expiry.lease()).map(|lease| lease.to_string()),
+            written_ms: Some(namespace.written_ms(entry.stamp)),
             expires_ms: expires_ms(known),
             ..StepResult::default()
         },

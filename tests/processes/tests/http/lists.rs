@@ -51,3 +51,19 @@ fn options_combine_across_pages_and_need_the_permission() -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+#[ignore = "make test-all: needs other programs"]
+fn an_eventual_set_beyond_the_limit_of_one_request_is_deleted() -> Result<()> {
+    let served = Served::start(Layout::local(1), ANONYMOUS)?;
+    served.duet("ns create n --mode eventual")?;
+    let file = served.cluster.path("members.jsonl");
+    std::fs::write(
+        &file,
+        String::from_iter((0..10_100).map(|n| format!("{{\"key\":\"tags\",\"member\":\"{n}\"}}\n"))),
+    )?;
+    served.duet(&format!("import n {}", file.display()))?;
+
+    served.script(&[], "DELETE ns/n/keys/tags -> 204\nGET ns/n/count?typed -> 200 \"count\":0");
+    Ok(())
+}
