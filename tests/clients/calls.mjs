@@ -13,6 +13,16 @@ const PATIENT = { timeout: Infinity };
 
 const limitOf = (request) => Number(request.headers["duet-before-ms"]);
 
+test("gets that begin together share a request", async (t) => {
+  const found = ({ get }) => ({ value: get.key, version: "1", written_ms: 1 });
+  const node = await mock(t, (request) => request.answer({ held: true, results: JSON.parse(request.body).then.map(found) }));
+  const stock = new Client(node.url, PATIENT).namespace("stock");
+
+  const keys = Array.from({ length: 64 }, (_, number) => `k${number}`);
+  const entries = await Promise.all(keys.map((key) => stock.get(key)));
+  assert.deepEqual([entries.map(({ text }) => text), node.requests.length], [keys, 1]);
+});
+
 describe("waits", () => {
   test("hanging requests block neither other namespaces, nor other sessions, nor local reads", async (t) => {
     const node = await mock(t, (request) => request.query.key === "free" && request.answer("v"));

@@ -32,6 +32,23 @@ for (const [mode, shop] of Object.entries({ strong: stock, eventual: carts })) {
     }
   });
 
+  test(`gets that share a request have the results of single ones in ${mode} mode`, async () => {
+    const binary = Uint8Array.of(0xff, 0);
+    await shop.put("shared/plain", "v");
+    await shop.put("shared/ending", "", { ttl: HOUR });
+    await shop.put(binary, binary);
+    await shop.add("shared/counter", 1);
+
+    const keys = ["shared/plain", "shared/ending", binary, "shared/absent", "shared/plain"];
+    for (const further of [[], ["shared/counter"], ["x".repeat(100_000)]]) {
+      const single = [];
+      for (const key of [...keys, ...further]) single.push(...(await Promise.allSettled([shop.get(key)])));
+      const shared = await Promise.allSettled([...keys, ...further].map((key) => shop.get(key)));
+      const outcome = ({ value, reason }) => (reason ? reason.code : value);
+      assert.deepEqual(shared.map(outcome), single.map(outcome));
+    }
+  });
+
   test(`a mirror follows its prefix in ${mode} mode`, async (t) => {
     await shop.putJson("flags/größe", { ttl: 5 });
     await shop.add("flags/visits", 3);

@@ -257,11 +257,11 @@ export class Call {
 
   /** @param {Request} request */
   async #send(request) {
-    const { addresses, clock, credentials, fetch = globalThis.fetch } = this.#transport;
+    const { addresses, clock, credentials, sender } = this.#transport;
     const { signal } = this.#request;
     const headers = { ...request.headers, authorization: this.#token && `Bearer ${this.#token}` };
     const time = Math.min(this.#timeout / 3, LONGEST_ATTEMPT, Math.max(this.#timeLeft, SHORTEST_ATTEMPT));
-    const outcome = await exchange(fetch, addresses.urls[this.#node], { ...request, headers, signal }, time);
+    const outcome = await exchange(sender, addresses.urls[this.#node], { ...request, headers, signal }, time);
 
     const { answer, error } = outcome;
     if (answer) clock.observe(answer.headers);

@@ -50,8 +50,10 @@ export class Client {
    * @param {Omit<Options, "fetch">} options
    */
   static fromEnv(options = {}) {
-    const { addresses, fetch } = environment();
-    return new Client(addresses, { ...check.options(options, OPTIONS), fetch });
+    const { addresses, sender } = environment();
+    const client = new Client(addresses, options);
+    if (sender) client.#transport.sender = sender;
+    return client;
   }
 
   /**

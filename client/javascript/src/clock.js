@@ -13,7 +13,7 @@ export class ClusterClock {
     return this.#offset === null ? 0 : Math.floor(this.#offset + performance.now());
   }
 
-  /** @param {Headers} headers The headers of an answer. */
+  /** @param {Pick<Headers, "get">} headers The headers of an answer. */
   observe(headers) {
     const time = Number(headers.get("duet-time-ms"));
     if (time > 0) this.#offset = time - performance.now();

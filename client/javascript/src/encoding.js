@@ -20,6 +20,11 @@
  * @property {boolean} [expired]
  */
 
+const ENCODER = new TextEncoder();
+const DECODER = new TextDecoder("utf-8", { ignoreBOM: true });
+/** The characters that a query has as they are. */
+const UNESCAPED = /^[\w./~-]*$/;
+
 /** A plain key, a counter, a member of a set, a field of a map, or a folder of a list. */
 export class Entry {
   /** @param {Row} row */
@@ -71,7 +76,7 @@ export const documentOf = ({ body }) => (body.length ? JSON.parse(text(body)) : 
 /**
  * Reads an answer whose body is the value.
  * @param {Data} key
- * @param {{ headers: Headers, body: Uint8Array }} answer
+ * @param {{ headers: Pick<Headers, "get">, body: Uint8Array }} answer
  */
 export function entryOf(key, { headers, body }) {
   const [etag, revision, lease] = ["etag", "duet-revision", "duet-lease"].map((name) => headers.get(name) ?? undefined);
@@ -96,13 +101,13 @@ export function conflictOf({ id, key, cause, ...sides }) {
 
 /** @type {(value: Data) => Uint8Array} */
 export const bytes = (value) => {
-  if (typeof value === "string") return new TextEncoder().encode(value);
+  if (typeof value === "string") return ENCODER.encode(value);
   if (value instanceof Uint8Array) return value;
   throw new TypeError("a key or a value must be a string or a Uint8Array");
 };
 
 /** @type {(value: Uint8Array) => string} */
-export const text = (value) => new TextDecoder("utf-8", { ignoreBOM: true }).decode(value);
+export const text = (value) => DECODER.decode(value);
 
 /**
  * Returns a string with one character for each byte. Such strings compare and sort as keys do.
@@ -125,10 +130,13 @@ export const span = (time) => (typeof time === "number" ? `${Math.ceil(time)}ms`
 /** @param {Query} query */
 export function encodeQuery(query) {
   /** @param {number} byte */
-  const escape = (byte) => (/[\w./~-]/.test(String.fromCharCode(byte)) ? String.fromCharCode(byte) : `%${byte.toString(16).padStart(2, "0")}`);
-  const pairs = Object.entries(query).flatMap(([name, value]) =>
-    value === undefined || value === null ? [] : `${name}=${Array.from(bytes(typeof value === "object" ? value : String(value)), escape).join("")}`,
-  );
+  const escape = (byte) => (UNESCAPED.test(String.fromCharCode(byte)) ? String.fromCharCode(byte) : `%${byte.toString(16).padStart(2, "0")}`);
+  /** @param {Data} value */
+  const encode = (value) => (typeof value === "string" && UNESCAPED.test(value) ? value : Array.from(bytes(value), escape).join(""));
+  const pairs = [];
+  for (const [name, value] of Object.entries(query)) {
+    if (value !== undefined && value !== null) pairs.push(`${name}=${encode(typeof value === "object" ? value : String(value))}`);
+  }
   return pairs.join("&");
 }
 

@@ -10,7 +10,7 @@ import { EXPIRED, until } from "./waiting.js";
 /**
  * @typedef {object} Answer
  * @property {number} status
- * @property {Headers} headers
+ * @property {Pick<Headers, "get">} headers
  * @property {Uint8Array} body
  * @property {ReadableStream<Uint8Array> | null} stream
  * @property {number} sentAt The time of `performance.now()` at which the request was sent.
@@ -19,57 +19,81 @@ import { EXPIRED, until } from "./waiting.js";
 /** @typedef {{ answer: Answer, error?: undefined } | { answer?: Answer, error: DuetError }} Outcome */
 
 /**
+ * @typedef {object} Delivery A request that is under way.
+ * @property {Promise<Omit<Answer, "sentAt">>} answer
+ * @property {() => void} abort
+ * @property {() => boolean} isUnsent Whether the request has certainly not been written to a connection.
+ * @property {() => void} end
+ */
+
+/** @typedef {{ method: string, headers: Record<string, string>, body?: Uint8Array, streams?: boolean }} Message */
+/** @typedef {(address: string, target: string, message: Message) => Delivery} Sender */
+
+/**
+ * Returns a sender that uses `fetch`.
+ * @param {typeof globalThis.fetch} [fetch]
+ * @returns {Sender}
+ */
+export const fetchSender = (fetch) => (address, target, { method, headers, body, streams }) => {
+  const url = address + target;
+  const connection = new AbortController();
+  // A redirect must not take the request to another server, so it counts as an answer.
+  const options = { method, headers: new Headers(headers), body, signal: connection.signal, redirect: "manual" };
+  const departure = new Departure(url);
+  const receive = async () => {
+    const response = await (fetch ?? globalThis.fetch)(url, /** @type {RequestInit} */ (options));
+    const whole = new Uint8Array(streams && response.ok ? [] : await response.arrayBuffer());
+    return { status: response.status, headers: response.headers, body: whole, stream: response.body };
+  };
+  return { answer: receive(), abort: () => connection.abort(), isUnsent: () => departure.isUnsent, end: () => departure.end() };
+};
+
+/**
  * Sends a request. The time includes the whole body, and holds even with a `fetch` that ignores its signal.
- * @param {typeof globalThis.fetch} fetch
+ * @param {Sender} send
  * @param {string} address
  * @param {Request} request
  * @param {number} time
  * @returns {Promise<Outcome>}
  */
-export async function exchange(fetch, address, request, time) {
+export async function exchange(send, address, request, time) {
   const { method, path, query, wait = 0, streams, signal } = request;
   signal?.throwIfAborted();
 
   // The node's own timeout says more than ours, so it comes first.
-  const url = `${address}${path}?${encodeQuery({ ...query, timeout: span(0.8 * time) })}`;
-  const body = /** @type {BodyInit | undefined} */ (request.body === undefined ? undefined : bytes(request.body));
-  const headers = new Headers();
-  for (const [name, value] of Object.entries(request.headers ?? {})) if (value) headers.set(name, value);
+  const target = `${path}?${encodeQuery({ ...query, timeout: span(0.8 * time) })}`;
+  const body = request.body === undefined ? undefined : bytes(request.body);
+  /** @type {Record<string, string>} */
+  const headers = {};
+  for (const [name, value] of Object.entries(request.headers ?? {})) if (value) headers[name] = value;
 
-  const connection = new AbortController();
-  const departure = new Departure(url);
   const sentAt = performance.now();
-  const receive = async () => {
-    // A redirect must not take the request to another server, so it counts as an answer.
-    const response = await fetch(url, { method, headers, body, signal: connection.signal, redirect: "manual" });
-    const whole = new Uint8Array(streams && response.ok ? [] : await response.arrayBuffer());
-    return { status: response.status, headers: response.headers, body: whole, stream: response.body, sentAt };
-  };
-
+  const delivery = send(address, target, { method, headers, body, streams });
   try {
-    const answer = await until(receive(), sentAt + time + wait, signal);
-    if (answer === EXPIRED) throw new Error("no answer in time");
+    const received = await until(delivery.answer, sentAt + time + wait, signal);
+    if (received === EXPIRED) throw new Error("no answer in time");
 
+    const answer = { ...received, sentAt };
     const succeeded = (answer.status >= 200 && answer.status < 300) || answer.status === 304;
     return succeeded ? { answer } : { answer, error: problem(answer.status, text(answer.body)) };
   } catch (error) {
-    connection.abort();
+    delivery.abort();
     signal?.throwIfAborted();
-    return { error: unreachable(address, error, departure) };
+    return { error: unreachable(address, error, delivery) };
   } finally {
-    departure.end();
+    delivery.end();
   }
 }
 
 /**
  * @param {string} address
  * @param {any} error
- * @param {Departure} departure
+ * @param {Delivery} delivery
  */
-function unreachable(address, error, departure) {
+function unreachable(address, error, delivery) {
   // A host name with several addresses has an error for each one.
   const cause = error.cause ?? error;
-  const isUnsent = departure.isUnsent || (cause.errors ?? [cause]).every(precedesSending);
+  const isUnsent = delivery.isUnsent() || (cause.errors ?? [cause]).every(precedesSending);
   return new DuetError("unreachable", isUnsent ? "retry" : "unknown", `${address}: ${cause.message || cause.code}`);
 }
 

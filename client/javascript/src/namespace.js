@@ -7,6 +7,7 @@ import { Lock } from "./lock.js";
 import { Mirror } from "./mirror.js";
 import { CALL, KEYS, PAGING, PRECONDITIONS, RANGE, READ, TUNING, WRITE } from "./options.js";
 import { Requests } from "./requests.js";
+import { SharedGets } from "./shared_gets.js";
 import { CheckedBatch } from "./steps.js";
 import { EXPIRED, backoff, pause, until } from "./waiting.js";
 import { Watch } from "./watch.js";
@@ -43,10 +44,18 @@ const checkSession = check.matching("the text of a session", /^[\s!-~]*$/);
 /** The data of a namespace. It reads its own writes, through every node and in both modes. */
 export class Namespace {
   #requests;
+  #gets;
 
   /** @param {Requests} requests */
   constructor(requests) {
     this.#requests = requests;
+    this.#gets = new SharedGets(
+      (key, deadline) => this.#entry("keys/", { key, deadline }),
+      (body) => {
+        const deadline = requests.transport.deadline({});
+        return { deadline, done: requests.batch({ body }, { deadline }) };
+      },
+    );
   }
 
   /** The session as text, for a cookie or another process. */
@@ -95,6 +104,8 @@ export class Namespace {
    */
   async get(key, options = {}) {
     const { known, ...args } = keyed(key, options, { ...READ, known: checkEntry });
+    if (Object.values(options).every((option) => option === undefined)) return this.#gets.get(args.key);
+
     // All keys of a transaction have the same version.
     if (!known || toByteString(known.key) !== toByteString(args.key)) return this.#entry("keys/", args);
 

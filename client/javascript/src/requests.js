@@ -67,7 +67,7 @@ export class Requests {
   }
 
   /**
-   * @param {CheckedBatch} batch
+   * @param {Pick<CheckedBatch, "body"> & { effect?: CheckedBatch["effect"] }} batch
    * @param {Arguments} args
    */
   async batch({ body, effect }, args) {

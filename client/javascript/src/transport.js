@@ -3,6 +3,8 @@ import { Call } from "./call.js";
 import { ClusterClock } from "./clock.js";
 import { Credentials } from "./credentials.js";
 import { documentOf } from "./encoding.js";
+import { fetchSender } from "./http.js";
+import { nodeSender } from "./node_http.js";
 
 /** @import { Data, Query } from "./encoding.js" */
 /** @import { Answer } from "./http.js" */
@@ -15,7 +17,7 @@ import { documentOf } from "./encoding.js";
  * @property {string} [password] With it, the client logs in, and does so again when its token ends.
  * @property {string} [token]
  * @property {number} [timeout] The time for a call with all its waits and retries. Each attempt gets a third. Default: 15,000.
- * @property {typeof fetch} [fetch] Another `fetch`, such as one that shows a certificate.
+ * @property {typeof fetch} [fetch] A `fetch` for all requests. By default, Node.js uses its faster `http`.
  */
 
 /**
@@ -50,7 +52,7 @@ export class Transport {
     this.credentials = new Credentials(this, options);
     this.clock = new ClusterClock();
     this.timeout = options.timeout ?? 15_000;
-    this.fetch = options.fetch;
+    this.sender = (options.fetch ? undefined : nodeSender()) ?? fetchSender(options.fetch);
   }
 
   /**

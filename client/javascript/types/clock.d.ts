@@ -5,6 +5,6 @@ export declare class ClusterClock {
     get isKnown(): boolean;
     /** The milliseconds since 1970, or 0 while the time is not known. */
     get now(): number;
-    /** @param {Headers} headers The headers of an answer. */
-    observe(headers: Headers): void;
+    /** @param {Pick<Headers, "get">} headers The headers of an answer. */
+    observe(headers: Pick<Headers, "get">): void;
 }

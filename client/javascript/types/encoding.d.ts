@@ -18,25 +18,6 @@ export type Row = {
     expires_ms?: number;
     expired?: boolean;
 };
-/** @typedef {string | Uint8Array} Data A key or a value. A string stands for its UTF-8. */
-/** @typedef {string | { base64: string }} Text */
-/** @typedef {Record<string, Data | number | bigint | boolean | null | undefined>} Query */
-/**
- * @typedef {object} Row
- * @property {Text | Data} [key]
- * @property {"counter" | "set" | "map" | "folder"} [type]
- * @property {Text} [member]
- * @property {Text} [field]
- * @property {Text | Data} [value]
- * @property {Text} [previous]
- * @property {string} [version]
- * @property {string} [revision]
- * @property {string} [lease]
- * @property {number} [writes]
- * @property {number} [written_ms]
- * @property {number} [expires_ms]
- * @property {boolean} [expired]
- */
 /** A plain key, a counter, a member of a set, a field of a map, or a folder of a list. */
 export declare class Entry {
     /** The key: a string, unless it is not UTF-8. */
@@ -80,10 +61,10 @@ export declare const documentOf: ({ body }: {
 /**
  * Reads an answer whose body is the value.
  * @param {Data} key
- * @param {{ headers: Headers, body: Uint8Array }} answer
+ * @param {{ headers: Pick<Headers, "get">, body: Uint8Array }} answer
  */
 export declare function entryOf(key: Data, { headers, body }: {
-    headers: Headers;
+    headers: Pick<Headers, "get">;
     body: Uint8Array;
 }): Entry;
 export type ConflictWrite = {

@@ -2,7 +2,7 @@ import { DuetError } from "./error.js";
 import type { Request } from "./transport.js";
 export type Answer = {
     status: number;
-    headers: Headers;
+    headers: Pick<Headers, "get">;
     body: Uint8Array;
     stream: ReadableStream<Uint8Array> | null;
     /**
@@ -17,22 +17,53 @@ export type Outcome = {
     answer?: Answer;
     error: DuetError;
 };
+export type Delivery = {
+    answer: Promise<Omit<Answer, "sentAt">>;
+    abort: () => void;
+    /**
+     * Whether the request has certainly not been written to a connection.
+     */
+    isUnsent: () => boolean;
+    end: () => void;
+};
+export type Message = {
+    method: string;
+    headers: Record<string, string>;
+    body?: Uint8Array;
+    streams?: boolean;
+};
+export type Sender = (address: string, target: string, message: Message) => Delivery;
 /** @import { Request } from "./transport.js" */
 /**
  * @typedef {object} Answer
  * @property {number} status
- * @property {Headers} headers
+ * @property {Pick<Headers, "get">} headers
  * @property {Uint8Array} body
  * @property {ReadableStream<Uint8Array> | null} stream
  * @property {number} sentAt The time of `performance.now()` at which the request was sent.
  */
 /** @typedef {{ answer: Answer, error?: undefined } | { answer?: Answer, error: DuetError }} Outcome */
 /**
+ * @typedef {object} Delivery A request that is under way.
+ * @property {Promise<Omit<Answer, "sentAt">>} answer
+ * @property {() => void} abort
+ * @property {() => boolean} isUnsent Whether the request has certainly not been written to a connection.
+ * @property {() => void} end
+ */
+/** @typedef {{ method: string, headers: Record<string, string>, body?: Uint8Array, streams?: boolean }} Message */
+/** @typedef {(address: string, target: string, message: Message) => Delivery} Sender */
+/**
+ * Returns a sender that uses `fetch`.
+ * @param {typeof globalThis.fetch} [fetch]
+ * @returns {Sender}
+ */
+export declare const fetchSender: (fetch?: typeof globalThis.fetch) => Sender;
+/**
  * Sends a request. The time includes the whole body, and holds even with a `fetch` that ignores its signal.
- * @param {typeof globalThis.fetch} fetch
+ * @param {Sender} send
  * @param {string} address
  * @param {Request} request
  * @param {number} time
  * @returns {Promise<Outcome>}
  */
-export declare function exchange(fetch: typeof globalThis.fetch, address: string, request: Request, time: number): Promise<Outcome>;
+export declare function exchange(send: Sender, address: string, request: Request, time: number): Promise<Outcome>;

@@ -57,10 +57,12 @@ export declare class Requests {
         node: number;
     }>;
     /**
-     * @param {CheckedBatch} batch
+     * @param {Pick<CheckedBatch, "body"> & { effect?: CheckedBatch["effect"] }} batch
      * @param {Arguments} args
      */
-    batch({ body, effect }: CheckedBatch, args: Arguments): Promise<any>;
+    batch({ body, effect }: Pick<CheckedBatch, "body"> & {
+        effect?: CheckedBatch["effect"];
+    }, args: Arguments): Promise<any>;
     /**
      * Reads one page after another. The generator returns whether earlier entries were compacted.
      * @param {string} route

@@ -17,7 +17,7 @@ export type Options = {
      */
     timeout?: number;
     /**
-     * Another `fetch`, such as one that shows a certificate.
+     * A `fetch` for all requests. By default, Node.js uses its faster `http`.
      */
     fetch?: typeof fetch;
 };
@@ -70,7 +70,7 @@ export type Request = {
  * @property {string} [password] With it, the client logs in, and does so again when its token ends.
  * @property {string} [token]
  * @property {number} [timeout] The time for a call with all its waits and retries. Each attempt gets a third. Default: 15,000.
- * @property {typeof fetch} [fetch] Another `fetch`, such as one that shows a certificate.
+ * @property {typeof fetch} [fetch] A `fetch` for all requests. By default, Node.js uses its faster `http`.
  */
 /**
  * @typedef {object} Request
@@ -98,7 +98,7 @@ export declare class Transport {
     credentials: Credentials;
     clock: ClusterClock;
     timeout: number;
-    fetch: typeof fetch | undefined;
+    sender: import("./http.js").Sender;
     /**
      * @param {string | string[]} addresses
      * @param {Options} options
