@@ -1,12 +1,13 @@
 """Uses updates, mirrors and locks of the Python package. DUET_URLS names nodes with the administrator `ops`."""
 
+import asyncio
 import faulthandler
 import os
 import unittest
 import uuid
 
 from duet_client import DELETE, step, when
-from mock_node import PATIENCE, ClientTest, also_with_asyncio, until
+from mock_node import PATIENCE, Awaited, ClientTest, also_with_asyncio, until
 
 HOUR = 3600
 
@@ -46,6 +47,17 @@ class Habits(ClientTest):
             self.assertEqual(self.strong.update(self.key, later), "v")
         else:
             self.assertRaises(TypeError, self.strong.update, self.key, later)
+
+    def test_shared_gets_have_the_results_of_single_ones(self):
+        async def compare(data):
+            await data.put(f"{self.key}/plain", b"\xff")
+            await data.put(f"{self.key}/ending", "", ttl=3600)
+            keys = [f"{self.key}/{name}" for name in ("plain", "ending", "absent")] * 4
+            self.assertEqual(await asyncio.gather(*map(data.get, keys)), [await data.get(key) for key in keys])
+
+        if self.uses_asyncio:
+            for data in (self.strong, self.eventual):
+                Awaited.resolve(compare(data.wrapped))
 
     def test_a_mirror_promises_no_freshness(self):
         self.assertRaises(ValueError, self.eventual.tuned(freshness="quorum").mirror, self.key)

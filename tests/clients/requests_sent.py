@@ -5,6 +5,7 @@ import contextlib
 import enum
 import faulthandler
 import itertools
+import json
 import math
 import os
 import socket
@@ -431,6 +432,76 @@ class Watches(MockTest):
         ]
         self.assertTrue(self.data.lock("oven", ttl=3600).wait_lost(PATIENCE))
         self.assertEqual(self.node.script, [])
+
+
+class Persistent(Exchange):
+    protocol_version = "HTTP/1.1"
+
+
+@also_with_asyncio
+class Connections(MockTest):
+    def setUp(self):
+        super().setUp()
+        self.node.RequestHandlerClass = Persistent
+
+    def test_a_connection_serves_until_the_server_closes_it(self):
+        self.data.put("k", "1")
+        self.data.put("k", "2")
+        self.assertEqual(len({request.client_address for request in self.node.requests}), 1)
+
+        # A write on the closed connection would end unknown.
+        self.last.connection.shutdown(socket.SHUT_RDWR)
+        self.data.put("k", "3")
+
+    def test_answers_of_all_shapes(self):
+        head = b'HTTP/1.1 200 OK\r\nETag: "1"\r\n'
+        large = os.urandom(3_000_000)
+        for answer, value in [
+            (head + b"Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n2\r\nbc\r\n0\r\n\r\n", b"abc"),
+            (b"HTTP/1.1 103 Early Hints\r\nETag: x\r\n\r\n" + head + b"Content-Length: 1\r\n\r\na", b"a"),
+            (head + b"Content-Length: 3000000\r\n\r\n" + large, large),
+        ]:
+            self.node.script = [lambda it, answer=answer: it.wfile.write(answer)]
+            self.assertEqual(self.data.get("k").value, value)
+
+    def test_a_damaged_answer_leaves_a_write_unknown(self):
+        def send(exchange, answer):
+            exchange.wfile.write(answer)
+            exchange.close_connection = True
+
+        for answer in [b"SSH-2.0\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ncut", b"HTTP/1.1 200 OK\r\nETa"]:
+            self.node.script = [lambda it, answer=answer: send(it, answer)]
+            self.fails("outcome_unknown", self.data.add, "k")
+
+    def test_a_path_stays_a_path(self):
+        self.client.request("GET", "/v1/users/é b\r\nx: y", query={"a b\n": "c"})
+        self.assertEqual([self.last.route, self.last.query["a b\n"]], ["/v1/users/%C3%A9%20b%0D%0Ax:%20y", "c"])
+
+
+class SharedGets(MockTest):
+    uses_asyncio = True
+
+    def gather(self, keys):
+        async def read():
+            return await asyncio.gather(*map(self.data.wrapped.get, keys), return_exceptions=True)
+
+        return Awaited.resolve(read())
+
+    def test_many_gets_need_few_requests(self):
+        def answer(exchange):
+            steps = json.loads(exchange.body or "{}").get("then", [])
+            rows = [{"value": "1", "version": "1", "written_ms": 1} for _ in steps]
+            exchange.answer({"results": rows} if steps else 1)
+
+        self.node.usual = answer
+        keys = [b"k%d" % number for number in range(64)]
+        self.assertEqual([(entry.key, entry.text) for entry in self.gather(keys)], [(key, "1") for key in keys])
+        self.assertEqual(len(self.node.requests), 4)
+
+    def test_a_refused_key_fails_only_its_own_get(self):
+        self.node.usual = lambda it: it.answer() if it.query.get("key") == "k" else it.refuse("permission_denied", "caller")
+        *allowed, denied = self.gather(["k"] * 9 + ["secret"])
+        self.assertEqual([{entry.text for entry in allowed}, denied.code], [{"1"}, "permission_denied"])
 
 
 class Cancellation(MockTest):

@@ -484,7 +484,7 @@ fn store_result(
 /// Returns whether another attempt cannot help.
 fn is_refusal(error: &ConnectError) -> bool {
     match error {
-        ConnectError::Tls(_) | ConnectError::WrongServer { .. } => true,
+        ConnectError::Tls(_) | ConnectError::WrongServer { .. } | ConnectError::NodeNotValidNow { .. } => true,
         ConnectError::Refused { refusal, .. } => matches!(
             refusal,
             Refusal::WrongCluster

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from typing import Any
+from urllib.parse import quote
 
 from ._arguments import flag, integer, string, wrong_type
 from ._effects import Operation, pause
@@ -21,7 +22,9 @@ def request(nodes: Nodes, method: str, path: str, body: object = None, query: Qu
         raise invalid("a path begins with a slash, as in /v1/whoami, and its parameters belong in `query`")
 
     content = None if body is None else to_json(body)
-    call = Call(nodes, Request(method, path, query or {}, body=content, repeat="always" if method == "GET" else "never"))
+    path = quote(path, safe="/%!$&'()*+,:;=@")
+    query = {quote(string(name, "query"), safe=""): value for name, value in (query or {}).items()}
+    call = Call(nodes, Request(method, path, query, body=content, repeat="always" if method == "GET" else "never"))
     response = yield from call.run()
     return response.json() if response.content else None
 

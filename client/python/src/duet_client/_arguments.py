@@ -19,6 +19,8 @@ _PRINTABLE = re.compile(r"[!-~]+")
 
 
 def to_bytes(data: Data, name: str = "value") -> bytes:
+    if type(data) is bytes:
+        return data
     if isinstance(data, str):
         return str.encode(data)
     if isinstance(data, bytes | bytearray | memoryview):

@@ -2,18 +2,16 @@
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
-import httpx
-
+from ._asyncio_connections import Connection
 from ._effects import Await, Effect, Operation, Receive, Send, Signal, Spawn, Stopped, Wait, time_until
-from ._forks import Owner, PerProcess, note_socket, protect
+from ._forks import Owner, PerProcess, protect
+from ._messages import Address, Response, Unanswered
 from ._pools import Pool, Pools, is_reusable
 
-_MARGIN = 0.05
-"""The time by which a timeout of httpx comes first. Only httpx knows whether a request is still unsent."""
 _tasks: PerProcess[dict[asyncio.Task[None], Signal]] = PerProcess(dict)
 """The tasks in the background, with their signals to stop. An event loop keeps only weak references."""
 
@@ -21,13 +19,12 @@ _tasks: PerProcess[dict[asyncio.Task[None], Signal]] = PerProcess(dict)
 class Runner:
     """Runs operations, one at a time. A stream stays open until the next request, or until `disconnect`."""
 
-    def __init__(self, pools: Pools[httpx.AsyncClient], stop: Signal | None = None) -> None:
+    def __init__(self, pools: Pools[Connection], stop: Signal | None = None) -> None:
         self._pools = pools
         self._stop = stop
         self._owner = Owner()
-        self._borrowed: tuple[Pool[httpx.AsyncClient], httpx.URL, httpx.AsyncClient] | None = None
-        self._response: httpx.Response | None = None
-        self._chunks: AsyncIterator[bytes] | None = None
+        self._borrowed: tuple[Pool[Connection], Address, Connection] | None = None
+        self._response: Response | None = None
         if stop:
             pools.stop_at_close(stop)
             protect(self)
@@ -87,13 +84,12 @@ class Runner:
         if self._borrowed is None or not self._owner.is_this_process:
             return
 
-        pool, url, connection = self._borrowed
+        pool, address, connection = self._borrowed
         response = self._response
-        self._borrowed = self._response = self._chunks = None
-        if response:
-            await response.aclose()
-        if not pool.keep(url, connection, is_reusable(response)):
-            await connection.aclose()
+        self._borrowed = self._response = None
+        await connection.finish()
+        if not pool.keep(address, connection, is_reusable(response)):
+            await connection.close()
 
     def _check(self) -> None:
         self._owner.check("this request", "the parent completes it")
@@ -114,39 +110,26 @@ class Runner:
                 return await awaitable
         return None
 
-    async def _send(self, send: Send) -> httpx.Response | httpx.RequestError:
-        await self.disconnect()
+    async def _send(self, send: Send) -> Response | Unanswered:
+        if self._borrowed:
+            await self.disconnect()
         pool = self._pools.get(asyncio.get_running_loop())
-        connection = pool.take(send.request.url)
-        self._borrowed = (pool, send.request.url, connection)
+        connection = pool.take(send.message.address)
+        self._borrowed = (pool, send.message.address, connection)
         try:
-            async with asyncio.timeout(time_until(send.deadline) + _MARGIN):
-                response = self._response = await connection.send(send.request, stream=True)
-                note_socket(response.extensions.get("network_stream"))
-                if send.stream and response.is_success:
-                    self._chunks = response.aiter_bytes()
-                else:
-                    await response.aread()
-            return response
-        except TimeoutError:
-            return httpx.ReadTimeout("timed out")
-        except OSError as error:
-            # With asyncio, httpx lets errors of TLS through.
-            return httpx.ReadError(repr(error))
-        except httpx.RequestError as error:
+            self._response = await connection.send(send)
+            return self._response
+        except Unanswered as error:
             return error
         finally:
-            if self._chunks is None:
+            if not (send.stream and self._response and self._response.is_success):
                 await self.disconnect()
 
     async def _receive(self, deadline: float) -> bytes:
-        with suppress(httpx.RequestError, OSError):
-            async with asyncio.timeout(time_until(deadline)):
-                return await anext(self._chunks, b"") if self._chunks else b""
-        return b""
+        return await self._borrowed[2].receive(deadline) if self._borrowed else b""
 
 
-def start_thread(pools: Pools[httpx.AsyncClient], spawn: Spawn) -> None:
+def start_thread(pools: Pools[Connection], spawn: Spawn) -> None:
     """Runs background work in an event loop of its own. A forked child has no loop yet."""
 
     async def work() -> None:
@@ -163,12 +146,12 @@ async def join_stopped_tasks() -> None:
         await asyncio.wait(stopped, timeout=1)
 
 
-async def close_connections(pools: Pools[httpx.AsyncClient]) -> None:
+async def close_connections(pools: Pools[Connection]) -> None:
     for connection in pools.drain(asyncio.get_running_loop()):
-        await connection.aclose()
+        await connection.close()
 
 
-def _start_task(pools: Pools[httpx.AsyncClient], spawn: Spawn) -> asyncio.Task[None]:
+def _start_task(pools: Pools[Connection], spawn: Spawn) -> asyncio.Task[None]:
     task = Runner(pools, spawn.stop).start(spawn.operation)
     task.add_done_callback(lambda _: spawn.stop.set())
     return task

@@ -8,10 +8,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Concatenate, Self, Unpack
 
-import httpx
-
-from . import _admin, _batches, _conflicts, _deferred, _keys, _lists, _locks, _sockets, _typed
+from . import _admin, _batches, _conflicts, _deferred, _keys, _lists, _locks, _typed
 from ._arguments import Data
+from ._blocking_connections import Connection, connection
 from ._blocking_runner import Runner, start_thread
 from ._effects import Operation, Stopped
 from ._handles import ClientBase, NamespaceBase
@@ -19,7 +18,7 @@ from ._leases import LeaseBase, LeaseState
 from ._mirrors import MirrorBase
 from ._nodes import Nodes
 from ._options import Watching
-from ._pools import Pools
+from ._pools import Direct, Pools
 from ._target import Target
 from ._values import Event
 from ._watches import WatchBase
@@ -44,7 +43,7 @@ def _on_data[**P, T](operation: Callable[Concatenate[Target, P], Operation[T]]) 
 def _in_pages[**P, T](
     operation: Callable[Concatenate[Target, P], _lists.Pages[T]],
 ) -> Callable[Concatenate[Namespace, P], Iterator[T]]:
-    def iterate(pools: Pools[httpx.Client], page: _lists.Pages[T]) -> Iterator[T]:
+    def iterate(pools: Pools[Connection], page: _lists.Pages[T]) -> Iterator[T]:
         cursor = None
         while True:
             items, cursor = Runner(pools).run(page(cursor))
@@ -59,7 +58,7 @@ def _in_pages[**P, T](
     return method
 
 
-class Client(ClientBase[httpx.Client]):
+class Client(ClientBase[Connection]):
     """A client of a cluster. Use one for the whole program. After a fork, the child opens its own connections."""
 
     def namespace(self, name: str) -> Namespace:
@@ -79,8 +78,8 @@ class Client(ClientBase[httpx.Client]):
     def close(self) -> None:
         """Closes the connections of this process, with its watches and mirrors. Its leases and locks end after their TTL."""
         self._pools.close()
-        for connection in self._pools.drain():
-            connection.close()
+        for opened in self._pools.drain():
+            opened.close()
 
     def __enter__(self) -> Self:
         return self
@@ -89,11 +88,11 @@ class Client(ClientBase[httpx.Client]):
         self.close()
 
     @staticmethod
-    def _connection(**options: Any) -> httpx.Client:
-        return _sockets.connection(**options)
+    def _connection(way: Direct | dict[str, Any]) -> Connection:
+        return connection(way)
 
 
-class Namespace(NamespaceBase[httpx.Client]):
+class Namespace(NamespaceBase[Connection]):
     """The data of a namespace. It reads its own writes, through every node and in both modes."""
 
     get = _on_data(_keys.get)
@@ -178,7 +177,7 @@ class Namespace(NamespaceBase[httpx.Client]):
 class Watch(WatchBase):
     """An iterator of changes. It continues through outages and switches."""
 
-    def __init__(self, pools: Pools[httpx.Client], target: Target, after: str | None, options: Watching) -> None:
+    def __init__(self, pools: Pools[Connection], target: Target, after: str | None, options: Watching) -> None:
         super().__init__(target, after, options)
         self._runner = Runner(pools, self._closed)
         self._reading = threading.Lock()
@@ -247,7 +246,7 @@ class Mirror(MirrorBase):
 class Lease(LeaseBase):
     """A period that this client renews in the background. Keys that were written with it are deleted at its end."""
 
-    def __init__(self, pools: Pools[httpx.Client], state: LeaseState) -> None:
+    def __init__(self, pools: Pools[Connection], state: LeaseState) -> None:
         super().__init__(state)
         self._pools = pools
 

@@ -2,28 +2,27 @@
 
 import inspect
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
-import httpx
-
+from ._blocking_connections import Connection
 from ._effects import Await, Effect, Operation, Receive, Send, Signal, Spawn, Stopped, Wait, time_until
-from ._forks import Owner, note_socket, protect
+from ._forks import Owner, protect
+from ._messages import Address, Response, Unanswered
 from ._pools import Pool, Pools, is_reusable
-from ._sockets import bounded, wait_for_any
+from ._sockets import wait_for_any
 
 
 class Runner:
     """Runs operations, one at a time. A stream stays open until the next request, or until `disconnect`."""
 
-    def __init__(self, pools: Pools[httpx.Client], stop: Signal | None = None) -> None:
+    def __init__(self, pools: Pools[Connection], stop: Signal | None = None) -> None:
         self._pools = pools
         self._stop = stop
         self._owner = Owner()
-        self._borrowed: tuple[Pool[httpx.Client], httpx.URL, httpx.Client] | None = None
-        self._response: httpx.Response | None = None
-        self._chunks: Iterator[bytes] | None = None
+        self._borrowed: tuple[Pool[Connection], Address, Connection] | None = None
+        self._response: Response | None = None
         if stop:
             pools.stop_at_close(stop)
             protect(self)
@@ -53,12 +52,11 @@ class Runner:
         if self._borrowed is None or not self._owner.is_this_process:
             return
 
-        pool, url, connection = self._borrowed
+        pool, address, connection = self._borrowed
         response = self._response
-        self._borrowed = self._response = self._chunks = None
-        if response:
-            response.close()
-        if not pool.keep(url, connection, is_reusable(response) and not self._is_stopped):
+        self._borrowed = self._response = None
+        connection.finish()
+        if not pool.keep(address, connection, is_reusable(response) and not self._is_stopped):
             connection.close()
 
     @property
@@ -86,33 +84,26 @@ class Runner:
                 raise TypeError("the blocking client cannot await; pass a plain function, or use `aio.Client`")
         return None
 
-    def _send(self, send: Send) -> httpx.Response | httpx.RequestError:
-        self.disconnect()
+    def _send(self, send: Send) -> Response | Unanswered:
+        if self._borrowed:
+            self.disconnect()
         pool = self._pools.get()
-        connection = pool.take(send.request.url)
-        self._borrowed = (pool, send.request.url, connection)
+        connection = pool.take(send.message.address)
+        self._borrowed = (pool, send.message.address, connection)
         try:
-            with bounded(send.deadline, self._stop):
-                response = self._response = connection.send(send.request, stream=True)
-                note_socket(response.extensions.get("network_stream"))
-                if send.stream and response.is_success:
-                    self._chunks = response.iter_bytes()
-                else:
-                    response.read()
-            return response
-        except httpx.RequestError as error:
+            self._response = connection.send(send, self._stop)
+            return self._response
+        except Unanswered as error:
             return error
         finally:
-            if self._chunks is None:
+            if not (send.stream and self._response and self._response.is_success):
                 self.disconnect()
 
     def _receive(self, deadline: float) -> bytes:
-        with suppress(httpx.RequestError), bounded(deadline, self._stop):
-            return next(self._chunks, b"") if self._chunks else b""
-        return b""
+        return self._borrowed[2].receive(deadline, self._stop) if self._borrowed else b""
 
 
-def start_thread(pools: Pools[httpx.Client], spawn: Spawn) -> None:
+def start_thread(pools: Pools[Connection], spawn: Spawn) -> None:
     runner = Runner(pools, spawn.stop)
 
     def work() -> None:

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-import httpx
+from ._messages import Message
 
 
 class Signal:
@@ -44,11 +44,11 @@ class Signal:
             del self._listeners[handle]
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Send:
-    """Sends a request. The result is the complete response, or an `httpx.RequestError`."""
+    """Sends a request. The result is the complete response, or `Unanswered`."""
 
-    request: httpx.Request
+    message: Message
     deadline: float
     stream: bool = False
     """Whether the body of a successful response is left to `Receive`."""

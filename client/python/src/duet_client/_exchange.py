@@ -1,18 +1,20 @@
 """Sends a request to one node after another, as long as that is safe and time is left. docs/http.md has the rules."""
 
 import enum
+import math
 import random
+import re
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from http import HTTPStatus
 from typing import Any, Literal
-from urllib.parse import quote, urlencode
-
-import httpx
+from urllib.parse import quote_from_bytes
 
 from ._arguments import span, to_bytes
 from ._effects import Operation, Send, pause, time_until
 from ._errors import DuetError, OutcomeUnknown, invalid, problem, timed_out
+from ._messages import Message, Response, Unanswered
 from ._nodes import Nodes, Route
 from ._unsettled import Footprint
 
@@ -23,13 +25,14 @@ Repeat = Literal["always", "numbered", "idempotent", "never"]
 SILENCE = 25.0
 """The time after which a silent stream counts as broken. A node sends something at least every 20 seconds."""
 _LOGIN = "/v1/login"
-_UNSENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError)
+_LONGEST_URL = 65_536
+_UNESCAPED = re.compile(r"[A-Za-z0-9_./~-]*")
 _LARGE_BODY = 65_536
 _QUORUM_PATIENCE = 1.5
 """The time in which a call looks for a node with a quorum. An outage of a site lasts longer than any timeout."""
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Request:
     method: str
     path: str
@@ -43,12 +46,16 @@ class Request:
     """The time until which the node may hold a request for a lock."""
     stream: bool = False
 
+    def changed(self, method: str, path: str, query: Query, headers: Mapping[str, str]) -> Request:
+        """Returns a copy with other parts. `dataclasses.replace` would take a tenth of the time of a call."""
+        return Request(method, path, query, headers, self.body, self.repeat, self.footprint, self.wait_until, self.stream)
+
 
 @dataclass
 class Attempt:
     """The result of sending a request once."""
 
-    response: httpx.Response
+    response: Response
     """The answer. Its status is 0 if there was none."""
     error: DuetError | None = None
     is_corrected: bool = False
@@ -81,7 +88,7 @@ class Call:
         self._may_have_run = False
         self._has_renewed_token = False
 
-    def run(self) -> Operation[httpx.Response]:
+    def run(self) -> Operation[Response]:
         """Returns a successful response, or raises the error for the caller."""
         reported: DuetError | None = None
         rounds = 0
@@ -139,14 +146,14 @@ class Call:
 
     def _has_time(self, attempt: Attempt, delay: float) -> bool:
         start = time.monotonic() + delay
-        if attempt.response.status_code and self._request.repeat != "always" and not self._may_have_run:
+        if attempt.response.status and self._request.repeat != "always" and not self._may_have_run:
             # The next refusal may take as long as this one. Leaving before it would make a certain failure unknown.
             start += time.monotonic() - self.sent
         return start < self._last_start
 
-    def _delay(self, response: httpx.Response, rounds: int) -> float:
+    def _delay(self, response: Response, rounds: int) -> float:
         backoff = 0.0 if rounds < len(self._nodes.addresses) else random.uniform(0.004, 0.008) * (1 << min(rounds, 6))
-        if response.status_code == httpx.codes.TOO_MANY_REQUESTS and response.headers.get("retry-after", "").isdecimal():
+        if response.status == HTTPStatus.TOO_MANY_REQUESTS and response.headers.get("retry-after", "").isdecimal():
             return max(backoff, float(response.headers["retry-after"]))
         return backoff
 
@@ -167,7 +174,7 @@ class Call:
         """Returns whether the cluster gives this error to every copy of the write."""
         return False
 
-    def _aside(self, request: Request) -> Operation[httpx.Response]:
+    def _aside(self, request: Request) -> Operation[Response]:
         """Sends a request that this call needs first, within the same deadline."""
         return Call(self._nodes, request, self._route, self._timeout, self._deadline).run()
 
@@ -207,51 +214,49 @@ class Call:
                 self._route.avoid(self._node)
             raise
 
-        if isinstance(answer, Exception):
+        if isinstance(answer, Unanswered):
             return self._unanswered(message, answer, token)
-        return self._answered(message, answer, token)
+        return self._answered(answer, token)
 
-    def _build(self, request: Request, token: str | None, patience: float) -> httpx.Request:
+    def _build(self, request: Request, token: str | None, patience: float) -> Message:
         # The node's own timeout says more than ours, so it comes first.
-        query = {"timeout": span(0.8 * patience, "timeout"), **request.query}
+        query = {"timeout": f"{math.ceil(800 * patience)}ms", **request.query}
         silence = SILENCE if request.stream else patience
         if request.wait_until is not None:
             wait = max(time_until(request.wait_until), 0.001)
             query["wait"] = span(wait, "wait")
             silence += wait
 
-        headers = self._nodes.headers.copy()
-        headers.update(request.headers)
+        headers = [*self._nodes.headers, *request.headers.items()]
         if token:
-            headers["authorization"] = f"Bearer {token}"
+            headers.append(("authorization", f"Bearer {token}"))
 
-        given = {name: _parameter(value, name) for name, value in query.items() if value is not None and value is not False}
-        url = f"{self._nodes.addresses[self._node]}{request.path}?{urlencode(given, safe='/', quote_via=quote)}"
-        extensions = {"timeout": httpx.Timeout(patience, read=silence).as_dict()}
-        try:
-            return httpx.Request(request.method, url, headers=headers, content=request.body, extensions=extensions)
-        except httpx.InvalidURL as error:
-            raise invalid(str(error)) from None
+        given = [f"{name}={_parameter(value, name)}" for name, value in query.items() if value is not None and value is not False]
+        address = self._nodes.addresses[self._node]
+        target = f"{request.path}?{'&'.join(given)}"
+        if len(address.text) + len(target) > _LONGEST_URL:
+            raise invalid(f"the URL would have more than {_LONGEST_URL} characters")
+        return Message(request.method, address, target, headers, request.body or b"", patience, silence)
 
-    def _unanswered(self, message: httpx.Request, cause: Exception, token: str | None) -> Attempt:
+    def _unanswered(self, message: Message, cause: Unanswered, token: str | None) -> Attempt:
         self._nodes.missed(self._node)
-        if len(message.content) > _LARGE_BODY and isinstance(cause, httpx.ReadError | httpx.RemoteProtocolError):
+        if len(message.body) > _LARGE_BODY and cause.is_broken:
             # If a server refuses a token without reading the body, the reset of the connection can hide its answer.
             self._forget(token)
 
-        detail = f"{message.url.scheme}://{message.url.netloc.decode()}: {cause!r}"
-        return Attempt(httpx.Response(0), DuetError("unreachable", "retry" if isinstance(cause, _UNSENT) else "unknown", detail))
+        detail = f"{message.address.origin}: {cause}"
+        return Attempt(Response(0), DuetError("unreachable", "retry" if cause.is_unsent else "unknown", detail))
 
-    def _answered(self, message: httpx.Request, response: httpx.Response, token: str | None) -> Attempt:
+    def _answered(self, response: Response, token: str | None) -> Attempt:
         self._nodes.reached(self._node)
-        self._route.has_bad_gateway = response.status_code == httpx.codes.BAD_GATEWAY
-        if response.request.method != message.method:
+        self._route.has_bad_gateway = response.status == HTTPStatus.BAD_GATEWAY
+        if response.has_other_method:
             detail = "a redirect has turned the request into a GET; give the client the final address"
             return Attempt(response, DuetError("http_error", "caller", detail))
-        if response.is_success or response.status_code == httpx.codes.NOT_MODIFIED:
+        if response.is_success or response.status == HTTPStatus.NOT_MODIFIED:
             return Attempt(response)
 
-        error = problem(response.status_code, response.content)
+        error = problem(response.status, response.content)
         if self._nodes.login and error.code == "invalid_token":
             self._forget(token)
             error = DuetError(error.code, "retry", str(error))
@@ -276,7 +281,11 @@ def ignoring[T](code: str, operation: Operation[T]) -> Operation[T | None]:
         return None
 
 
-def _parameter(value: Any, name: str) -> bytes | str:
+def _parameter(value: Any, name: str) -> str:
+    if type(value) is str and _UNESCAPED.fullmatch(value):
+        return value
+    if type(value) is bytes:
+        return quote_from_bytes(value)
     if isinstance(value, enum.Enum):
         value = value.value
-    return str(value).lower() if isinstance(value, int | float) else to_bytes(value, name)
+    return quote_from_bytes(to_bytes(str(value).lower() if isinstance(value, int | float) else value, name))

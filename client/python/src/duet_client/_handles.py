@@ -9,13 +9,13 @@ import httpx
 from . import _environment
 from ._arguments import exclusive, string
 from ._nodes import Nodes
-from ._pools import Connection, Pools
+from ._pools import Direct, Pools
 from ._session import Session
 from ._target import Target
 from ._tuning import Freshness, Tuning
 
 
-class ClientBase[Http: Connection]:
+class ClientBase[Http]:
     def __init__(
         self,
         addresses: str | Sequence[str],
@@ -41,8 +41,8 @@ class ClientBase[Http: Connection]:
         credentials = {
             "token" if user is None else "user": user is not None or token is not None,
             "auth": options.get("auth"),
-            "headers['Authorization']": "authorization" in self._nodes.headers,
-            "user:password@ in an address": any(httpx.URL(address).userinfo for address in self._nodes.addresses),
+            "headers['Authorization']": "authorization" in dict(self._nodes.headers),
+            "user:password@ in an address": any(address.has_user for address in self._nodes.addresses),
         }
         exclusive(**credentials)
 
@@ -55,7 +55,7 @@ class ClientBase[Http: Connection]:
         return cls(_environment.addresses(), verify=_environment.tls(), **options)
 
     @staticmethod
-    def _connection(**options: Any) -> Http:
+    def _connection(way: Direct | dict[str, Any]) -> Http:
         raise NotImplementedError
 
     def _target(self, name: str) -> Target:
@@ -63,7 +63,7 @@ class ClientBase[Http: Connection]:
         return Target(self._nodes, namespace, namespace.default_session, Tuning(self._nodes.timeout), namespace.route)
 
 
-class NamespaceBase[Http: Connection]:
+class NamespaceBase[Http]:
     def __init__(self, pools: Pools[Http], target: Target) -> None:
         self._pools = pools
         self._target = target

@@ -14,6 +14,7 @@ import httpx
 from ._arguments import integer, opaque, positive_seconds, string
 from ._errors import invalid
 from ._forks import PerProcess
+from ._messages import Address
 from ._session import Session
 from ._slots import Slots
 from ._unsettled import Clock
@@ -42,7 +43,7 @@ class Nodes:
         max_connections: int | None,
     ) -> None:
         listed = addresses.split(",") if isinstance(addresses, str) else addresses
-        self.addresses = [_address(address) for address in listed]
+        self.addresses = [Address(string(address, "addresses")) for address in listed]
         if not self.addresses:
             raise invalid("a client needs addresses such as http://127.0.0.1:7480")
         if (user is None) != (password is None) or token == "":
@@ -54,7 +55,7 @@ class Nodes:
         """The time until which other calls wait for the login that is under way."""
         self.token = None if token is None else opaque(token, "token")
         self.timeout = positive_seconds(timeout, "timeout")
-        self.headers = headers
+        self.headers = headers.multi_items()
         self.clock = Clock()
         self.ids: dict[int, str] = {}
         """The id of the node that has last answered at each address."""
@@ -125,17 +126,6 @@ def _slots(max_connections: int | None) -> dict[Queue, Slots]:
     if max_connections:
         return dict.fromkeys(get_args(Queue), Slots(max_connections))
     return {queue: Slots(_SLOTS) for queue in get_args(Queue)}
-
-
-def _address(text: str) -> str:
-    address = string(text, "addresses").strip().rstrip("/")
-    try:
-        url = httpx.URL(address)
-    except httpx.InvalidURL as error:
-        raise invalid(f"an address is not a URL: {error}") from None
-    if url.scheme not in ("http", "https") or not url.host or (url.port or 0) > 65535 or "?" in address or "#" in address:
-        raise invalid("a client needs addresses such as http://127.0.0.1:7480")
-    return address
 
 
 def _check_headers(headers: httpx.Headers) -> None:

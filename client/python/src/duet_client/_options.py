@@ -89,6 +89,9 @@ _RENAMED = {"start": "from", "end": "to", "page": "page_size"}
 
 def parameters(options: Mapping[str, object], kind: type, **more: object) -> dict[str, Any]:
     """Checks options against one of the classes above. Returns them together with `more`, without those that are `None`."""
+    if not options and not more:
+        return {}
+
     known(options, kind.__annotations__)
     given = {name: _CHECKS[name](value, name) for name, value in {**options, **more}.items() if value is not None}
     for names in _EXCLUSIVE:

@@ -5,11 +5,11 @@ Behind a load balancer, an address does not determine the node. So the request n
 """
 
 from dataclasses import replace
-
-import httpx
+from http import HTTPStatus
 
 from ._errors import DuetError
 from ._exchange import Attempt, Request
+from ._messages import Response
 from ._nodes import Queue
 from ._session_call import SessionCall
 from ._writes import Outbox
@@ -74,12 +74,12 @@ class OutboxCall(SessionCall):
         self._has_reached_node = attempt.error is None or attempt.error.code not in ("unreachable", "http_error")
         if attempt.error is None and self._may_defer:
             answering = Outbox(self._node, attempt.response.headers.get("duet-node", self._node_id))
-            self._writes.submitted(answering, attempt.response.status_code == httpx.codes.ACCEPTED, self._outbox)
+            self._writes.submitted(answering, attempt.response.status == HTTPStatus.ACCEPTED, self._outbox)
 
-    def _is_miss(self, response: httpx.Response) -> bool:
+    def _is_miss(self, response: Response) -> bool:
         return self._names_node and response.headers.get("duet-node", self._node_id) != self._node_id
 
-    def _delay(self, response: httpx.Response, rounds: int) -> float:
+    def _delay(self, response: Response, rounds: int) -> float:
         return 0 if self._is_miss(response) and self._misses % _MISSES else super()._delay(response, rounds)
 
     def _give_up(self, error: DuetError) -> None:

@@ -1,14 +1,19 @@
 """The connections of a client.
 
-A connection here is an httpx client that serves one request at a time. In one shared pool of httpx, each request would
-examine all connections, and could wait for one. The stuck requests of one namespace would then slow down all others.
+A connection serves one request at a time. In one shared pool of httpx, each request would examine all connections, and could
+wait for one. The stuck requests of one namespace would then slow down all others.
+
+httpx takes most of the time of a request. So a connection is direct, unless it needs a proxy or an option of httpx.
 """
 
 import asyncio
 import ipaddress
+import ssl
 import threading
+import urllib.request
 from collections import defaultdict
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any
 from weakref import WeakSet
 
@@ -17,20 +22,31 @@ import httpx
 from ._arguments import exclusive, flag, known, wrong_type
 from ._effects import Signal
 from ._forks import Owner, PerProcess, protect
+from ._messages import Address, Response
 
-type Connection = httpx.Client | httpx.AsyncClient
 Loop = asyncio.AbstractEventLoop | None
 
 _LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=64)
 _FOR_TRANSPORT = ["verify", "cert", "http1", "http2", "limits", "proxy"]
 """The options that httpx cannot apply to a transport of the user."""
 _FOR_CLIENT = ["auth", "default_encoding", "event_hooks", "follow_redirects", "max_redirects", "mounts", "transport", "trust_env"]
+_FOR_DIRECT = {"verify", "cert", "limits", "trust_env"}
+"""The options that a direct connection obeys."""
 
 
-class Pools[Http: Connection]:
+@dataclass(frozen=True)
+class Direct:
+    """The settings of a direct connection."""
+
+    tls: ssl.SSLContext
+    most_idle: float | None
+    """The seconds after which an unused connection is not used again."""
+
+
+class Pools[Http]:
     """One pool for each process and event loop that uses a client."""
 
-    def __init__(self, create: Callable[..., Http], options: dict[str, Any]) -> None:
+    def __init__(self, create: Callable[[Direct | dict[str, Any]], Http], options: dict[str, Any]) -> None:
         known(options, _FOR_TRANSPORT + _FOR_CLIENT)
         for name in _FOR_TRANSPORT:
             exclusive(transport=options.get("transport"), **{name: options.get(name) is not None})
@@ -49,6 +65,7 @@ class Pools[Http: Connection]:
         self.is_closed = False
         self._create = create
         self._options = {**options, "verify": context, "cert": None}
+        self._direct = Direct(context, self.limits.keepalive_expiry) if options.keys() <= _FOR_DIRECT else None
         self._has_user_transport = any([options.get("transport"), *(options.get("mounts") or {}).values()])
         self._first_user: Owner | None = None
         self._pools: PerProcess[dict[Loop, Pool[Http]]] = PerProcess(dict)
@@ -56,7 +73,7 @@ class Pools[Http: Connection]:
         self._lock = PerProcess(threading.RLock)
 
         # Invalid options fail here, and not at the first request.
-        self._connect("localhost")
+        self._connect(Address("http://localhost"))
 
     def get(self, loop: Loop = None) -> Pool[Http]:
         """Returns the pool of this process and loop."""
@@ -98,40 +115,44 @@ class Pools[Http: Connection]:
         pool = self._pools.get().pop(loop, None)
         return pool.drain() if pool else []
 
-    def _connect(self, host: str) -> Http:
+    def _connect(self, address: Address) -> Http:
         # A proxy from the environment cannot reach this machine's loopback, and would see the password in plain text.
-        direct = {"trust_env": False} if _is_loopback(host) else {}
-        connection = self._create(**self._options | direct)
+        trusts_env = self._options.get("trust_env", True) and not _is_loopback(address.host)
+        may_have_proxy = trusts_env and urllib.request.getproxies().keys() - {"no"}
+        if self._direct and not may_have_proxy and not address.has_user:
+            connection = self._create(self._direct)
+        else:
+            connection = self._create(self._options | {"trust_env": bool(trusts_env)})
         protect(connection)
         return connection
 
 
-class Pool[Http: Connection]:
+class Pool[Http]:
     """The connections of one process and event loop. Taking a connection never waits."""
 
-    def __init__(self, connect: Callable[[str], Http], most_idle: int | None, shares_transport: bool) -> None:
+    def __init__(self, connect: Callable[[Address], Http], most_idle: int | None, shares_transport: bool) -> None:
         self._connect = connect
         self._most_idle = most_idle
         self._shares_transport = shares_transport
-        self._idle: defaultdict[bytes, list[Http]] = defaultdict(list)
+        self._idle: defaultdict[Address, list[Http]] = defaultdict(list)
         self._all: WeakSet[Http] = WeakSet()
         self._is_drained = False
         self._lock = threading.RLock()
 
-    def take(self, url: httpx.URL) -> Http:
+    def take(self, address: Address) -> Http:
         with self._lock:
-            if idle := self._idle[url.netloc]:
+            if idle := self._idle[address]:
                 return idle.pop()
 
-        connection = self._connect(url.host)
+        connection = self._connect(address)
         with self._lock:
             self._all.add(connection)
         return connection
 
-    def keep(self, url: httpx.URL, connection: Http, is_reusable: bool) -> bool:
+    def keep(self, address: Address, connection: Http, is_reusable: bool) -> bool:
         """Takes a connection back. If the result is false, the caller must close the connection."""
         with self._lock:
-            idle = self._idle[url.netloc]
+            idle = self._idle[address]
             has_room = self._most_idle is None or len(idle) < self._most_idle
             # Closing one connection would close a shared transport for all.
             is_kept = not self._is_drained and (self._shares_transport or (is_reusable and has_room))
@@ -145,9 +166,9 @@ class Pool[Http: Connection]:
             return list(self._all)
 
 
-def is_reusable(response: httpx.Response | None) -> bool:
+def is_reusable(response: Response | None) -> bool:
     """Returns whether to keep a connection. Behind a balancer for TCP, only a new connection can leave a failing node."""
-    return response is not None and not response.is_server_error
+    return response is not None and response.status < 500
 
 
 def _is_loopback(host: str) -> bool:

@@ -2,13 +2,11 @@
 
 import time
 from contextlib import ExitStack
-from dataclasses import replace
-
-import httpx
 
 from ._effects import Operation, Wait, pause
 from ._errors import DuetError, timed_out
 from ._exchange import Attempt, Call, Request
+from ._messages import Response
 from ._nodes import Nodes, Queue, Route, SharedNamespace
 from ._session import Session, tokens_in
 from ._tuning import Tuning
@@ -44,7 +42,7 @@ class SessionCall(Call):
         self._window_ms = 1000 + len(request.body or b"") // 1000
         """The time that an unnumbered write may take to get its stamp."""
 
-    def run(self) -> Operation[httpx.Response]:
+    def run(self) -> Operation[Response]:
         with self._cleanup:
             return (yield from super().run())
 
@@ -121,7 +119,7 @@ class SessionCall(Call):
             tokens = tokens.difference(part) | joined
         return tokens
 
-    def _empty_batch(self, tokens: list[str]) -> Operation[httpx.Response]:
+    def _empty_batch(self, tokens: list[str]) -> Operation[Response]:
         """Sends the one request for data that needs no permission for any key."""
         request = Request("POST", f"{self._namespace.path}/batch", headers={"duet-session": ",".join(tokens)}, body=b"{}")
         response = yield from self._aside(request)
@@ -167,7 +165,7 @@ class SessionCall(Call):
 
         if tokens:
             headers["duet-session"] = ",".join(tokens)
-        return replace(request, method=method, query=query, headers=headers), limit
+        return request.changed(method, request.path, query, headers), limit
 
     def _learn(self, attempt: Attempt, covered: set[str]) -> None:
         response = attempt.response

@@ -20,6 +20,7 @@ import httpx
 
 from ._effects import Signal, time_until
 from ._forks import note_socket
+from ._messages import Address
 
 _PIECE = 16_384
 """The bytes that are written between two looks at the deadline."""
@@ -27,7 +28,7 @@ _deadline: ContextVar[float | None] = ContextVar("deadline", default=None)
 _stop: ContextVar[Signal | None] = ContextVar("stop", default=None)
 
 
-def connection(**options: Any) -> httpx.Client:
+def client(**options: Any) -> httpx.Client:
     """Returns an httpx client that obeys `bounded`. A transport that is no `httpx.HTTPTransport` keeps its own timeouts."""
     client = httpx.Client(**options)
     # httpx has no option for the network backend of httpcore.
@@ -36,6 +37,19 @@ def connection(**options: Any) -> httpx.Client:
         if isinstance(pool, httpcore.ConnectionPool) and not isinstance(pool._network_backend, _Backend):
             pool._network_backend = _Backend(pool._network_backend)
     return client
+
+
+def connect(address: Address, tls: ssl.SSLContext, timeout: float) -> httpcore.NetworkStream:
+    """Opens a direct connection, and obeys `bounded`."""
+    stream = _Backend(httpcore.SyncBackend()).connect_tcp(address.host, address.port, timeout)
+    return stream.start_tls(tls, address.host, timeout) if address.is_tls else stream
+
+
+def interrupt(connection: socket.socket) -> None:
+    """Wakes the thread that reads from a socket."""
+    # Closing would not wake the reader. The method of the base class leaves the reader's TLS state alone.
+    with suppress(OSError, TypeError):
+        socket.socket.shutdown(connection, socket.SHUT_RDWR)
 
 
 @contextmanager
@@ -105,9 +119,7 @@ class _Stream(httpcore.NetworkStream):
         return self._stream.get_extra_info(info)
 
     def _interrupt(self) -> None:
-        # Closing would not wake the reader. The method of the base class leaves the reader's TLS state alone.
-        with suppress(OSError, TypeError):
-            socket.socket.shutdown(self.get_extra_info("socket"), socket.SHUT_RDWR)
+        interrupt(self.get_extra_info("socket"))
 
 
 def _open(connect: Callable[[float | None], httpcore.NetworkStream], timeout: float | None, *, resolves: bool = False) -> _Stream:

@@ -3,11 +3,10 @@
 import time
 from dataclasses import dataclass, replace
 
-import httpx
-
 from ._arguments import Data, to_bytes, to_key
 from ._effects import Operation
 from ._exchange import Call, Query, Repeat, Request, ignoring
+from ._messages import Response
 from ._nodes import Nodes, Route, SharedNamespace
 from ._outbox_call import OutboxCall
 from ._session import Session
@@ -37,7 +36,7 @@ class Target:
         """Returns the deadline of a call that begins now."""
         return self.deadline or time.monotonic() + self.tuning.timeout
 
-    def send(self, request: Request) -> Operation[httpx.Response]:
+    def send(self, request: Request) -> Operation[Response]:
         request = self._absolute(request)
         kind = OutboxCall if request.query.get("defer") or request.query.get("deferred") else SessionCall
         return kind(self.nodes, self.namespace, self.session, self.tuning, request, self.route, self.deadline).run()
@@ -46,7 +45,7 @@ class Target:
         """Returns a call without a session. It needs no slot, so a busy namespace does not lose its leases."""
         return Call(self.nodes, self._absolute(request), self.route, timeout or self.tuning.timeout, deadline or self.deadline)
 
-    def read(self, path: str, query: Query) -> Operation[httpx.Response]:
+    def read(self, path: str, query: Query) -> Operation[Response]:
         return self.send(Request("GET", path, self.tuning.for_read(query)))
 
     def entry(self, path: str, key: Data, query: Query) -> Operation[Entry | None]:
@@ -65,7 +64,7 @@ class Target:
         headers: dict[str, str] | None = None,
         repeat: Repeat = "numbered",
         commutes: bool = False,
-    ) -> Operation[httpx.Response]:
+    ) -> Operation[Response]:
         key = to_key(key)
         query = {"key": key, **query, "copies": self.tuning.copies}
         stored = (key,) if method in ("PUT", "POST") else ()
@@ -76,4 +75,4 @@ class Target:
         return self.send(Request(method, path, query, headers or {}, to_bytes(body), repeat, footprint))
 
     def _absolute(self, request: Request) -> Request:
-        return replace(request, path=f"{self.namespace.path}/{request.path}")
+        return request.changed(request.method, f"{self.namespace.path}/{request.path}", request.query, request.headers)

@@ -5,9 +5,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Literal
 
-import httpx
-
 from ._arguments import exclusive, integer, positive_seconds, span
+from ._messages import Response
 
 Freshness = float | Literal["default", "quorum", "if-possible"]
 """A number is the greatest age of an answer."""
@@ -37,10 +36,13 @@ class Tuning:
 
     def for_read(self, query: Mapping[str, object]) -> dict[str, object]:
         """Adds the freshness to the parameters of a read."""
+        if self.freshness is None:
+            return dict(query)
+
         exclusive(freshness=self.freshness, local=query.get("local"))
         exclusive(freshness=self.freshness, deferred=query.get("deferred"))
         return {**query, "freshness": self.freshness}
 
-    def note(self, response: httpx.Response) -> None:
+    def note(self, response: Response) -> None:
         text = response.headers.get("duet-age-ms", "0")
         self.age = max(self.age, int(text) / 1000 if text.isdigit() else math.inf)

@@ -12,9 +12,8 @@ import threading
 import time
 from dataclasses import dataclass
 
-import httpx
-
 from ._forks import PerProcess
+from ._messages import Response
 
 _MEMORY_MS = 60_000
 """The time for which a write is remembered after its limit. By then, every correct clock gives later stamps."""
@@ -35,7 +34,7 @@ class Clock:
         self._offset_ms: float | None = None
         self._heard = -math.inf
 
-    def note(self, response: httpx.Response) -> None:
+    def note(self, response: Response) -> None:
         """Learns from the answer to a request for data. An answer of `duet web` has no time."""
         text = response.headers.get("duet-time-ms", "")
         if text.isdecimal():

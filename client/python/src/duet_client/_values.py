@@ -5,9 +5,8 @@ import json
 from dataclasses import dataclass
 from typing import Any, Literal, TypedDict
 
-import httpx
-
 from ._arguments import Data, Text, to_bytes, to_text
+from ._messages import Response
 
 Mode = Literal["strong", "eventual"]
 
@@ -135,9 +134,9 @@ def to_json(document: object) -> bytes:
     return json.dumps(document, ensure_ascii=False, allow_nan=False, default=to_text).encode()
 
 
-def from_row(row: dict[str, Any]) -> Entry:
+def from_row(row: dict[str, Any], key: bytes = b"") -> Entry:
     return Entry(
-        key=from_text(row.get("key", "")),
+        key=from_text(row.get("key", key)),
         value=from_text(row.get("value", "")),
         version=row.get("version", ""),
         type=row.get("type"),
@@ -149,7 +148,7 @@ def from_row(row: dict[str, Any]) -> Entry:
     )
 
 
-def from_body(key: Data, response: httpx.Response) -> Entry:
+def from_body(key: Data, response: Response) -> Entry:
     headers = response.headers
     return Entry(
         key=to_bytes(key),

@@ -7,20 +7,20 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any, Concatenate, Self, Unpack
 
-import httpx
-
 from . import _admin, _batches, _conflicts, _deferred, _keys, _lists, _locks, _typed
 from ._arguments import Data
+from ._asyncio_connections import Connection, connection
 from ._asyncio_runner import Runner, close_connections, join_stopped_tasks, start_thread
 from ._effects import Operation
 from ._handles import ClientBase, NamespaceBase
 from ._leases import LeaseBase, LeaseState
 from ._mirrors import MirrorBase
 from ._nodes import Nodes
-from ._options import Watching
-from ._pools import Pools
+from ._options import ReadOne, Watching
+from ._pools import Direct, Pools
+from ._shared_gets import SharedGets
 from ._target import Target
-from ._values import Event
+from ._values import Entry, Event
 from ._watches import WatchBase
 
 
@@ -47,7 +47,7 @@ def _on_data[**P, T](
 def _in_pages[**P, T](
     operation: Callable[Concatenate[Target, P], _lists.Pages[T]],
 ) -> Callable[Concatenate[Namespace, P], AsyncIterator[T]]:
-    async def iterate(pools: Pools[httpx.AsyncClient], page: _lists.Pages[T]) -> AsyncIterator[T]:
+    async def iterate(pools: Pools[Connection], page: _lists.Pages[T]) -> AsyncIterator[T]:
         cursor = None
         while True:
             items, cursor = await Runner(pools).run(page(cursor))
@@ -63,7 +63,7 @@ def _in_pages[**P, T](
     return method
 
 
-class Client(ClientBase[httpx.AsyncClient]):
+class Client(ClientBase[Connection]):
     """A client of a cluster. Use one for the whole program. After a fork, the child opens its own connections."""
 
     def namespace(self, name: str) -> Namespace:
@@ -93,15 +93,30 @@ class Client(ClientBase[httpx.AsyncClient]):
         await self.close()
 
     @staticmethod
-    def _connection(**options: Any) -> httpx.AsyncClient:
-        return httpx.AsyncClient(**options)
+    def _connection(way: Direct | dict[str, Any]) -> Connection:
+        return connection(way)
 
 
-class Namespace(NamespaceBase[httpx.AsyncClient]):
+class Namespace(NamespaceBase[Connection]):
     """The data of a namespace. It reads its own writes, through every node and in both modes."""
 
-    get = _on_data(_keys.get)
-    get_json = _on_data(_keys.get_json)
+    _gets: SharedGets | None = None
+
+    async def get(self, key: Data, **read: Unpack[ReadOne]) -> Entry | None:
+        """Reads a plain key. Returns `None` if the key is absent. The gets of many tasks share requests."""
+        if read:
+            return await Runner(self._pools).run(_keys.get(self._target, key, **read))
+
+        gets = self._gets
+        if gets is None or gets.loop is not asyncio.get_running_loop():
+            gets = self._gets = SharedGets(self._pools, self._target)
+        return await gets.get(key)
+
+    async def get_json(self, key: Data, **read: Unpack[ReadOne]) -> Any:
+        """Reads a value and decodes it as JSON. Returns `None` if the key is absent."""
+        entry = await self.get(key, **read)
+        return entry.json() if entry else None
+
     put = _on_data(_keys.put)
     put_json = _on_data(_keys.put_json)
     update = _on_data(_keys.update)
@@ -182,7 +197,7 @@ class Namespace(NamespaceBase[httpx.AsyncClient]):
 class Watch(WatchBase):
     """An iterator of changes. It continues through outages and switches. Cancelling a wait for an event loses nothing."""
 
-    def __init__(self, pools: Pools[httpx.AsyncClient], target: Target, after: str | None, options: Watching) -> None:
+    def __init__(self, pools: Pools[Connection], target: Target, after: str | None, options: Watching) -> None:
         super().__init__(target, after, options)
         self._runner = Runner(pools, self._closed)
         self._reading: asyncio.Task[None] | None = None
@@ -248,7 +263,7 @@ class Mirror(MirrorBase):
 class Lease(LeaseBase):
     """A period that this client renews in the background. Keys that were written with it are deleted at its end."""
 
-    def __init__(self, pools: Pools[httpx.AsyncClient], state: LeaseState) -> None:
+    def __init__(self, pools: Pools[Connection], state: LeaseState) -> None:
         super().__init__(state)
         self._pools = pools
 
