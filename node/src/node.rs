@@ -398,6 +398,7 @@ impl Node {
         node.run("the cluster's feature level", keep_out_old_builds(node.clone()));
         node.run("the comparison of clocks", clocks::compare(node.clone()));
         node.run("the record of the time", outage::keep_times(node.clone()));
+        node.run("the record of the peers' disks", disk_history::keep_positions(node.clone()));
         node.run("the report of a slow disk", signals::report_slow_disk(node.clone()));
         node.run("the node's identity", identity::stop_if_copied(node.clone()));
         node.run("the node's disk", identity::refuse_old_disk(node.clone()));

@@ -8,7 +8,7 @@ use std::{
 use duet_store::{Batch, NodeClock, StoreError, View, layout};
 use tokio::time::{Instant, sleep};
 
-use crate::{Node, anchor::Anchor, disk_history, notes};
+use crate::{Node, anchor::Anchor, notes};
 
 const PAUSE: Duration = Duration::from_secs(1);
 /// After a power failure, the node is behind by its downtime and by this at most.
@@ -37,7 +37,7 @@ pub(crate) fn saved_times(store: &dyn View) -> Result<Option<(u64, u64)>, StoreE
     notes::read(store, layout::TIME)
 }
 
-/// Follows both times, and saves them with the [`Anchor`] and the positions of the other disks. Never ends.
+/// Follows both times, and saves them with the [`Anchor`]. Never ends.
 pub(crate) async fn keep_times(node: Node) -> String {
     let mut saved = Instant::now();
     let mut had_majority = false;
@@ -59,7 +59,6 @@ pub(crate) async fn keep_times(node: Node) -> String {
         {
             let mut batch = Batch::new();
             notes::put(&mut batch, layout::TIME, &(passed_ms, node.last_contact().time_ms()));
-            disk_history::save_positions(node.endpoint().peers(), &mut batch);
             if let Some(anchor) = anchor {
                 saved_anchor.insert(anchor).save(&mut batch);
             }

@@ -34,6 +34,9 @@ const LATENCY_MEMORY: u32 = 15;
 
 type Done = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
+/// A function that adds rows to the batch of a sync.
+pub type Rider = dyn Fn(&mut Batch) + Send + Sync;
+
 enum Job {
     Commit(Submission),
     Stop(oneshot::Sender<()>),
@@ -93,6 +96,7 @@ struct Shared {
     /// The beginning and the duration of the last sync.
     last_sync: Mutex<Option<(Instant, Duration)>>,
     activity: Arc<Activity>,
+    rider: OnceLock<Weak<Rider>>,
 }
 
 impl Shared {
@@ -101,6 +105,13 @@ impl Shared {
             return Err(failure.poison());
         }
         if batch.is_empty() { Ok(()) } else { store.write(batch) }
+    }
+
+    fn write_group(&self, store: &dyn Store, mut batch: Batch) -> Result<(), StoreError> {
+        if let Some(rider) = self.rider.get().and_then(Weak::upgrade) {
+            rider(&mut batch);
+        }
+        self.write(store, batch)
     }
 
     /// Records the first failure and notifies those who watch for it.
@@ -164,7 +175,7 @@ impl Committer {
                 let (group, stop) = worker.gather(job);
                 if !group.completions.is_empty() {
                     let started = Instant::now();
-                    let written = worker.shared.write(&*worker.store, group.batch);
+                    let written = worker.shared.write_group(&*worker.store, group.batch);
                     worker.note_sync();
                     tokio::time::sleep(latency()).await;
                     let result = written.and_then(|()| worker.store.sync());
@@ -195,6 +206,11 @@ impl Committer {
     #[must_use]
     pub fn submitters_write(self, submitters_write: bool) -> Committer {
         Committer { submitters_write, ..self }
+    }
+
+    /// Lets a function add rows to each sync, for as long as the caller keeps it. A committer takes only one such function.
+    pub fn carry(&self, rider: &Arc<Rider>) {
+        self.shared.rider.get_or_init(|| Arc::downgrade(rider));
     }
 
     /// Queues a batch immediately. The returned future completes when the batch is durable. If the
@@ -402,7 +418,7 @@ impl Worker {
     fn commit(&self, group: Submission) {
         if !group.completions.is_empty() {
             let started = Instant::now();
-            let result = self.shared.write(&*self.store, group.batch).and_then(|()| {
+            let result = self.shared.write_group(&*self.store, group.batch).and_then(|()| {
                 self.note_sync();
                 self.store.sync()
             });

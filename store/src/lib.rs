@@ -66,7 +66,7 @@ pub use batch::{Batch, Edit, Family};
 pub use blocking_wait::lock_across_writes;
 pub use busy::{Busy, BusyTime};
 pub use clock::{NodeClock, Reading, SharedTime, Standing, SystemClock, Uptime, WallClock};
-pub use committer::{CommitStats, Committed, Committer, Submission};
+pub use committer::{CommitStats, Committed, Committer, Rider, Submission};
 pub use copies::{Copies, Remaining};
 pub use disk::{DiskFull, DiskGuard, only_deletes};
 pub use drivers::Drivers;

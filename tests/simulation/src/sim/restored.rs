@@ -158,9 +158,13 @@ pub fn run_restored_while_off(seed: u64, planted: Option<Bug>) -> Result<(), Fin
 
         let restored = if seed.is_multiple_of(2) { &[2, 3][..] } else { &[3] };
         let copies = Vec::from_iter(restored.iter().map(|node| world.copy_disk(*node)));
-        write(&carts, 50, &mut written).await?;
-        // In this time, the nodes save each other's positions.
-        sleep(NOTICE + Duration::from_secs(3)).await;
+        // The power fails in the middle of a series of writes, or a second after a single one.
+        if seed % 4 < 2 {
+            write(&carts, 50, &mut written).await?;
+        } else {
+            write(&carts, 1, &mut written).await?;
+            sleep(Duration::from_secs(1)).await;
+        }
         (1..=3).for_each(|node| _ = world.crash(node));
         for (node, copy) in restored.iter().zip(copies) {
             world.replace_disk(*node, copy.ok_or("the node has no disk")?);

@@ -23,14 +23,16 @@ pub fn run_cut_off_save(seed: u64, planted: Option<Bug>) -> Result<(), Finding> 
     let other = NodeId(1 + lonely % 3);
     simulate(seed, async {
         let mut run = Run::start(seed, 3, "", planted).await?;
-        let operator = run.world.client(3, Role::Admin).await?;
-        let folder = tempfile::tempdir().map_err(text)?;
-        let [kept, backup, second_backup] = ["kept", "backup", "second"].map(|name| folder.path().join(name));
-        let save = async || duet(&operator, &["snapshot", "save", "--keep", "1"], &kept, None).await;
         for name in ["busy", "idle"] {
             run.create(name, NewNamespace { copies: 2, ..NewNamespace::eventual() }).await?;
         }
         sleep(Duration::from_secs(1)).await;
+
+        // A client learns the id for the names of its files when it connects, so the founding must be over.
+        let operator = run.world.client(3, Role::Admin).await?;
+        let folder = tempfile::tempdir().map_err(text)?;
+        let [kept, backup, second_backup] = ["kept", "backup", "second"].map(|name| folder.path().join(name));
+        let save = async || duet(&operator, &["snapshot", "save", "--keep", "1"], &kept, None).await;
 
         // The majority gets a record, a setting and a namespace.
         run.world.cut(&[lonely], false, true);
