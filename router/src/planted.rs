@@ -108,6 +108,8 @@ pub enum Planted {
     PositionsForgotten,
     /// Replays a deferred retry although the log has forgotten whether its first copy has run.
     RetriesAreFirstCopies,
+    /// Replays the writes before and after the end of a typed value in one step.
+    ReplaysSpanEnds,
     /// Gives a value its plain TTL while the time runs fast.
     TtlsNotStretched,
     /// Lets a node that is its own majority serve before a peer or its original could refuse it.

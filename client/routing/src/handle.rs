@@ -133,7 +133,21 @@ impl NamespaceHandle {
         let mut policy = RequestPolicy { only_node: Some(node), namespace: None, ..self.policy(Duration::ZERO) };
         // A program at a site that is cut off must soon learn that other nodes are out of reach.
         if self.cluster.pool.is_cut_off_from(node) {
-            return Err(Error::Unavailable { node, why: "this node has no connection to it".into() }.into());
+            let voters = self.cluster.last_topology().and_then(|topology| {
+                Some(topology.namespaces.iter().find(|info| info.name == *self.name())?.members.clone())
+            });
+            let voters = voters.unwrap_or_default();
+            let reachable =
+                Vec::from_iter(voters.iter().copied().filter(|voter| !self.cluster.pool.is_cut_off_from(*voter)));
+            // Clients keep retrying an unavailable node, which may be starting. They give up on a missing quorum.
+            return Err(ClientError::Cluster(if 2 * reachable.len() < voters.len() {
+                Error::NoQuorum {
+                    namespace: self.name().clone(),
+                    seen: duet_proto::QuorumView { voters, reachable, ..Default::default() },
+                }
+            } else {
+                Error::Unavailable { node, why: "this node has no connection to it".into() }
+            }));
         }
         if !self.cluster.reaches(node) && policy.timeout > CONNECT_TIME {
             policy.deadline = tokio::time::Instant::now() + CONNECT_TIME;

@@ -188,12 +188,18 @@ impl Replay {
         self.writes.iter().flat_map(ReplayedWrite::changes)
     }
 
-    /// Returns the writer in the versions of this outbox's values, such as 1000003 for node 3. A waiting write has no version
-    /// yet, so its successor recognizes its value by this writer.
+    /// Returns the [writer](writer_of) of this outbox.
     #[must_use]
     pub fn writer(&self) -> NodeId {
-        NodeId(self.node.0.wrapping_add(1_000_000))
+        writer_of(self.node)
     }
+}
+
+/// Returns the writer in the versions of an outbox's values, such as 1000003 for node 3. A waiting write has no version
+/// yet, so its successor recognizes its value by this writer.
+#[must_use]
+pub fn writer_of(node: NodeId) -> NodeId {
+    NodeId(node.0.wrapping_add(1_000_000))
 }
 
 /// The progress of one outbox. It is a record of the namespace, so it changes in the same step as the data.

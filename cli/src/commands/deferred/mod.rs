@@ -151,7 +151,14 @@ async fn follow(client: &Client, namespace: &Namespace, printer: Printer) -> Res
 }
 
 async fn fate(namespace: &Namespace, ticket: Ticket, patience: Duration, printer: Printer) -> Result<(), Failure> {
-    match namespace.await_fate(ticket, patience).await?.ok_or_else(|| not_listed(namespace, ticket, None))? {
+    let asking =
+        |error| Failure::from(error).context(format!("cannot ask node {}, which has issued the ticket", ticket.node));
+    match namespace
+        .await_fate(ticket, patience)
+        .await
+        .map_err(asking)?
+        .ok_or_else(|| not_listed(namespace, ticket, None))?
+    {
         Fate::Waiting(write) | Fate::Refused(write) => {
             printer.answer(&document::json(&write), || document::state(&write))
         }

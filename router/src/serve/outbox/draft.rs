@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use duet_proto::{
-    Action, Check, Comparison, Condition, Error, Expect, Hlc, KeyRange, Kind, Lifetime, Meta, Outcome, Resource,
-    Rules, Stamp, Test, TypedAction,
+    Action, Check, Comparison, Condition, Element, Error, Expect, Hlc, ItemScan, KeyRange, Kind, Lifetime, Meta,
+    Outcome, Resource, Rules, ScanLimit, Stamp, Test, TypedAction,
     deferred::{Cause, Seen, Terms, cannot_defer},
-    limits, number, planted_bug,
+    frame, limits, number, planted_bug,
     readable::{count, quoted, size},
 };
 use duet_store::Standing;
@@ -16,6 +17,7 @@ use super::{
     Outbox,
     intake::Submission,
     lists::Overlaid,
+    lives::WaitingLife,
     overlay::{self, Effect, Shown, Target},
     rows::Entry,
 };
@@ -41,6 +43,8 @@ struct Scene {
     targets: BTreeMap<Target, Shown>,
     /// The version of the replica.
     version: Stamp,
+    /// The keys with a waiting TTL whose last element the write removes.
+    emptied: BTreeSet<Bytes>,
 }
 
 impl Draft<'_> {
@@ -146,7 +150,33 @@ impl Draft<'_> {
         }
         let version =
             if let Outcome::Batch(batch) = &reading.answer.outcome { batch.stamp } else { Stamp::default() };
-        Ok(Scene { targets: needs_value.into_keys().zip(reading.shown).collect(), version })
+        let targets = needs_value.into_keys().zip(reading.shown).collect();
+        let emptied = self.emptied(&targets)?;
+        Ok(Scene { targets, version, emptied })
+    }
+
+    fn emptied(&self, targets: &BTreeMap<Target, Shown>) -> Result<BTreeSet<Bytes>, Error> {
+        let cluster = &*self.serving.cluster;
+        let mut removed = BTreeMap::<&Bytes, BTreeSet<&Element>>::new();
+        for change in self.write.intent.all_changes() {
+            if let Action::Typed(TypedAction::Remove(element)) = change
+                && targets[&Target::Life(element.key.clone())].life.end_ms.is_some()
+            {
+                removed.entry(&element.key).or_default().insert(element);
+            }
+        }
+
+        let mut emptied = BTreeSet::new();
+        for (key, elements) in removed {
+            let rows = Overlaid::open(cluster, self.outbox, &**cluster.strong.store(), self.write.id)?;
+            let limit = ScanLimit { entries: elements.len() as u32, ..ScanLimit::default() };
+            let scan = ItemScan { limit, ..ItemScan::new(KeyRange::key(key.clone())) };
+            let page = duet_typed::page(&rows, &scan).map_err(|fault| overlay::error_of(cluster, fault))?;
+            if page.next.is_none() && page.items.iter().all(|item| elements.contains(&item.element)) {
+                emptied.insert(key.clone());
+            }
+        }
+        Ok(emptied)
     }
 
     fn failed_condition(&self, scene: &Scene) -> Option<usize> {
@@ -277,9 +307,11 @@ fn unchanged(change: &Action, target: Target, Shown { value, stamp, effect, .. }
 }
 
 /// Returns the effects of some changes of an entry on their targets.
-fn effects(entry: &Entry, changes: &[Action], Scene { targets: shown, .. }: &Scene) -> Vec<(Target, Effect)> {
+fn effects(entry: &Entry, changes: &[Action], scene: &Scene) -> Vec<(Target, Effect)> {
+    let shown = &scene.targets;
     let end_after = |ms: u64| if entry.is_time_confirmed { entry.deferred_ms.saturating_add(ms) } else { u64::MAX };
     let mut effects = BTreeMap::new();
+    let mut lives = BTreeMap::new();
     for change in changes {
         let targets = Target::of_change(change);
         let is_known = |receipt: &Target| effects.contains_key(receipt) || shown[receipt].value.is_some();
@@ -287,15 +319,32 @@ fn effects(entry: &Entry, changes: &[Action], Scene { targets: shown, .. }: &Sce
             continue;
         }
         for target in targets {
-            let Shown { effect: earlier, deadline_ms, .. } = &shown[&target];
+            let Shown { effect: earlier, deadline_ms, life, .. } = &shown[&target];
+            let life = life.continued_by(entry.number);
             let is_receipt = matches!(target, Target::Receipt(..));
+            let is_element = matches!(target, Target::Element(_));
             let is_life = matches!(target, Target::Life(_));
-            if matches!(change, Action::Typed(TypedAction::Expire { renew: false, .. })) && deadline_ms.is_some() {
-                continue;
+            if let Target::Life(key) = &target {
+                let begins = life.begun_by == entry.number;
+                let life: &mut WaitingLife = lives.entry(target.clone()).or_insert(life);
+                match change {
+                    Action::Typed(TypedAction::Expire { renew: false, .. }) if deadline_ms.is_some() && !begins => {
+                        continue;
+                    }
+                    Action::Typed(TypedAction::Expire { renew: false, .. }) if life.end_ms.is_some() => {}
+                    Action::Typed(TypedAction::Expire { after_ms, .. }) => life.end_ms = after_ms.map(end_after),
+                    Action::Typed(TypedAction::Remove(_)) => _ = life.end_ms.take_if(|_| scene.emptied.contains(key)),
+                    // An addition changes the TTL only if it begins a new value.
+                    _ if begins && !effects.contains_key(&target) => {}
+                    _ => continue,
+                }
             }
 
             let effect =
                 effects.entry(target).or_insert_with(|| earlier.as_ref().map(Effect::next).unwrap_or_default());
+            if is_element && life.hides(Some(effect)) {
+                effect.replace(entry.number, None);
+            }
             match change {
                 _ if is_receipt => effect.replace(entry.number, Some(Default::default())),
                 Action::Typed(TypedAction::Expire { after_ms, .. }) => {
@@ -317,6 +366,9 @@ fn effects(entry: &Entry, changes: &[Action], Scene { targets: shown, .. }: &Sce
                 _ => effect.replace(entry.number, None),
             }
         }
+    }
+    for (target, life) in lives {
+        effects.entry(target).and_modify(|effect: &mut Effect| effect.value = Some(frame::encode(&life)));
     }
     effects.into_iter().collect()
 }

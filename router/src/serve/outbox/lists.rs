@@ -18,7 +18,9 @@ use itertools::Itertools;
 use tokio::time::Instant;
 
 use super::{
-    Outbox, mark_id,
+    Outbox,
+    lives::WaitingLife,
+    mark_id,
     overlay::{WAITING, error_of, local_read, value_after},
 };
 use crate::{
@@ -170,23 +172,35 @@ impl<'a> Overlaid<'a> {
                 Ok::<_, Fault>(duet_typed::get(&self.replica, element)?.map(|item| item.value))
             })
         };
-        let value = value_after(&effects, self.mark, self.now_ms, replica)?;
+        let value = match &element {
+            Some(element) if self.life(&element.key)?.hides(Some(&effects[1])) => None,
+            _ => value_after(&effects, self.mark, self.now_ms, replica)?,
+        };
         let part = Part { writer: Writer::default(), slot: Slot::Value };
         let key = element.map_or_else(|| target.clone(), |element| row::part_key(&element, part));
         Ok(Some((key, value.map_or(Record::tombstone(WAITING), |value| Record::value(WAITING, value)))))
     }
 
+    fn life(&self, key: &[u8]) -> Result<WaitingLife, Fault> {
+        Ok(WaitingLife::read((&self.outbox.rows, self.store, self.id), key, self.mark, self.now_ms)?)
+    }
+
+    /// Returns whether the waiting writes leave a row of the replica as it is.
+    fn keeps(&self, key: &Bytes) -> Result<bool, Fault> {
+        let element = row::split_part(key).filter(|_| row::is_reserved(key)).map(|(element, _)| element);
+        if row::is_life(key) {
+            return Ok(true);
+        }
+        if element.is_some() && self.life(&row::owner(key))?.hides(None) {
+            return Ok(false);
+        }
+        Ok(self.outbox.rows.effects(self.store, self.id, element.unwrap_or(key), self.mark)?.is_none())
+    }
+
     fn merged(&self, range: &KeyRange, is_reverse: bool) -> Result<RowIter<'_>, Fault> {
-        let is_kept = move |key: &Bytes| {
-            let target =
-                row::split_part(key).filter(|_| row::is_reserved(key)).map_or(&key[..], |(element, _)| element);
-            Ok::<_, Fault>(
-                row::is_life(key) || self.outbox.rows.effects(self.store, self.id, target, self.mark)?.is_none(),
-            )
-        };
         let stored = if is_reverse { self.replica.range_reverse(range)? } else { self.replica.range(range)? };
         let kept =
-            stored.filter_map(move |found| found.and_then(|row| Ok(is_kept(&row.0)?.then_some(row))).transpose());
+            stored.filter_map(move |found| found.and_then(|row| Ok(self.keeps(&row.0)?.then_some(row))).transpose());
 
         let mut rest = range.clone();
         let targets = iter::from_fn(move || {

@@ -14,6 +14,7 @@ mod draft;
 mod fresh;
 mod intake;
 mod lists;
+mod lives;
 mod overlay;
 mod replay;
 mod rows;

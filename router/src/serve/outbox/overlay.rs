@@ -23,7 +23,7 @@ use duet_typed::Fault;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Outbox, lists, mark_id, watches};
+use super::{Outbox, lists, lives::WaitingLife, mark_id, watches};
 use crate::{
     cluster::Cluster,
     serve::{Serving, dispatch},
@@ -49,15 +49,18 @@ impl Target {
         match change {
             Action::Put { key, .. } => vec![Target::Key(key.clone())],
             Action::Delete { range, .. } => vec![Target::Key(range.start.clone())],
-            Action::Typed(TypedAction::Add(element, _) | TypedAction::Put(element, _)) => {
-                vec![Target::Element(element.clone())]
-            }
-            Action::Typed(TypedAction::Remove(element)) => {
+            Action::Typed(
+                TypedAction::Add(element, _) | TypedAction::Put(element, _) | TypedAction::Remove(element),
+            ) => {
                 vec![Target::Element(element.clone()), Target::Life(element.key.clone())]
             }
             Action::Typed(TypedAction::Expire { key, .. }) => vec![Target::Life(key.clone())],
             Action::Typed(TypedAction::AddOnce { element, id, .. }) => {
-                vec![Target::Element(element.clone()), Target::Receipt(element.clone(), id.clone())]
+                vec![
+                    Target::Element(element.clone()),
+                    Target::Receipt(element.clone(), id.clone()),
+                    Target::Life(element.key.clone()),
+                ]
             }
             _ => Vec::new(),
         }
@@ -120,6 +123,10 @@ impl Effect {
         Effect { before: self.after, ..self.clone() }
     }
 
+    pub(super) fn replaced_by(&self) -> u64 {
+        self.replaced_by
+    }
+
     pub(super) fn replace(&mut self, number: u64, value: Option<Bytes>) {
         self.replaced_by = number;
         self.value = value;
@@ -179,6 +186,8 @@ pub(super) struct Shown {
     pub(super) is_replaced: bool,
     /// The end of the value, also if it has passed. It is the greatest time if it is not known.
     pub(super) deadline_ms: Option<u64>,
+    /// For an element or a TTL: the TTL that waiting writes have given its value.
+    pub(super) life: WaitingLife,
 }
 
 /// The answer of the replica to some reads, and their targets with the waiting writes.
@@ -219,9 +228,21 @@ pub(super) async fn show(
         let stamp = first(result).map(|entry| entry.stamp);
         let deadline_ms = deadline_of(result);
         let value = first(result).map(|entry| entry.value.clone()).filter(|_| !has_ended(deadline_ms, now_ms));
-        let Some(effects) = outbox.rows.effects(&*store, id, &target.bytes(), mark).map_err(|error| error.at(me))?
-        else {
-            shown.push(Shown { value, stamp, effect: None, is_replaced: false, deadline_ms });
+        let effects = outbox.rows.effects(&*store, id, &target.bytes(), mark).map_err(|error| error.at(me))?;
+        let life = match target {
+            Target::Element(Element { key, .. }) | Target::Life(key) if outbox.totals().last > mark => {
+                WaitingLife::read((&outbox.rows, &*store, id), key, mark, now_ms).map_err(|error| error.at(me))?
+            }
+            _ => WaitingLife::default(),
+        };
+        let is_element = matches!(target, Target::Element(_));
+        if is_element && life.hides(effects.as_ref().map(|[_, last]| last)) {
+            let effect = effects.map(|[_, last]| last);
+            shown.push(Shown { value: None, stamp: None, effect, is_replaced: false, deadline_ms: None, life });
+            continue;
+        }
+        let Some(effects) = effects else {
+            shown.push(Shown { value, stamp, effect: None, is_replaced: false, deadline_ms, life });
             continue;
         };
 
@@ -231,10 +252,11 @@ pub(super) async fn show(
         let deadline_ms = match target {
             // If the write that gives a value its first TTL is refused, its successor may give that TTL.
             Target::Life(_) => deadline_ms.and(last.ends_ms),
+            Target::Element(_) if life != WaitingLife::default() => life.end_ms,
             _ if is_replaced => last.ends_ms,
             _ => deadline_ms,
         };
-        shown.push(Shown { value, stamp, effect: Some(last), is_replaced, deadline_ms });
+        shown.push(Shown { value, stamp, effect: Some(last), is_replaced, deadline_ms, life });
     }
     Ok(Reading { answer, shown })
 }

@@ -26,7 +26,10 @@ use futures::{StreamExt, future::join, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
-    Outbox, intake, is_cut_off, mark_id,
+    Outbox, intake, is_cut_off,
+    lives::WaitingLife,
+    mark_id,
+    overlay::Target,
     rows::{self, Entry},
     tickets,
 };
@@ -48,6 +51,8 @@ const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(10);
 /// The pause after a failure, and that while the replica catches up.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const REPLICA_PAUSE: Duration = Duration::from_millis(20);
+/// The pause in which a TTL of a millisecond ends, which is all that is left of one whose time is over.
+const ENDING_PAUSE: Duration = Duration::from_millis(5);
 /// The time for which a replay waits for the catalog, if only the namespace has a quorum.
 const CATALOG_WAIT: Duration = Duration::from_secs(10);
 /// The time for which no copy of a write is deferred if another one may be in the log.
@@ -283,7 +288,8 @@ impl Drain<'_> {
         read().map_err(|error| error.at(self.cluster.config.me))
     }
 
-    async fn replay(&mut self, place: Place, mark: u64, entries: Vec<Entry>) -> Result<(), Error> {
+    async fn replay(&mut self, place: Place, mark: u64, mut entries: Vec<Entry>) -> Result<(), Error> {
+        let has_ttls = self.end_before_new_value(&mut entries).map_err(|error| error.at(self.cluster.config.me))?;
         let count = entries.len();
         let first = entries.first().map(|entry| entry.number);
         let bytes = entries.iter().map(Entry::size).sum();
@@ -301,7 +307,33 @@ impl Drain<'_> {
             Ok(()) => self.most = REPLAYED.get().min(2 * self.most),
             Err(error) => return Err(error),
         }
+        if has_ttls {
+            sleep(ENDING_PAUSE).await;
+        }
         Ok(())
+    }
+
+    /// Ends a replay before an entry that follows the end of a typed value. All writes of a replay have one time, so the TTL of an
+    /// earlier entry would also end the new value. Returns whether the replay has such TTLs.
+    fn end_before_new_value(&self, entries: &mut Vec<Entry>) -> Result<bool, StoreError> {
+        let store = &**self.cluster.strong.store();
+        planted_bug!(self.cluster, ReplaysSpanEnds, return Ok(false));
+        let mut ending = BTreeSet::new();
+        for (at, entry) in entries.iter().enumerate() {
+            for life in Vec::from_iter(entry.targets().filter(|target| ending.contains(target))) {
+                let effects = self.outbox.rows.effects(store, entry.id(), &life.bytes(), entry.number - 1)?;
+                if effects.is_some_and(|[own, _]| WaitingLife::of(&own).begun_by == entry.number) {
+                    entries.truncate(at);
+                    return Ok(true);
+                }
+            }
+            let ttls = entry
+                .intent
+                .all_changes()
+                .filter(|change| matches!(change, Action::Typed(TypedAction::Expire { .. })));
+            ending.extend(ttls.flat_map(Target::of_change));
+        }
+        Ok(!ending.is_empty())
     }
 
     /// Checks the permissions of entries again, and takes the time that they have waited off their TTLs.
@@ -377,7 +409,9 @@ impl Drain<'_> {
                 }
                 // A cart that was renewed all through the outage must not end between two replays.
                 Action::Typed(TypedAction::Expire { key, renew: true, .. })
-                    if later_ttl(key)?.is_some_and(|[_, last]| last.ends_ms.is_some()) => {}
+                    if later_ttl(key)?.is_some_and(|[_, last]| {
+                        last.ends_ms.is_some() && WaitingLife::of(&last).begun_by <= number
+                    }) => {}
                 _ => change.ttl_ms_mut().into_iter().for_each(|ms| *ms = ms.saturating_sub(waited_ms).max(1)),
             }
         }

@@ -18,7 +18,7 @@ use std::ops::RangeInclusive;
 use bytes::{BufMut, Bytes};
 use duet_proto::{
     Action, Condition, Epoch, EpochId, KeyRange, Lifetime, NamespaceId, NamespaceName, NodeId, Requester, SessionId,
-    Who, WriteId,
+    TypedAction, Who, WriteId,
     deferred::{Cause, DeferredWrite, Intent, Refusal, Terms, Ticket},
     enrolment::Fingerprint,
     escape, frame, unescape,
@@ -101,10 +101,13 @@ impl Entry {
         self.intent.all_changes().flat_map(Target::of_change)
     }
 
-    /// Returns the times at which its plain values end, as far as the node shows that.
+    /// Returns the times at which its values end, as far as the node shows that.
     fn ends_ms(&self) -> impl Iterator<Item = u64> {
         self.intent.all_changes().filter_map(|change| match change {
-            Action::Put { lifetime: Lifetime::Millis(ms), .. } if self.is_time_confirmed && self.terms.is_some() => {
+            Action::Put { lifetime: Lifetime::Millis(ms), .. }
+            | Action::Typed(TypedAction::Expire { after_ms: Some(ms), .. })
+                if self.is_time_confirmed && self.terms.is_some() =>
+            {
                 Some(self.deferred_ms.saturating_add(*ms))
             }
             _ => None,

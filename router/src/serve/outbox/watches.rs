@@ -7,19 +7,19 @@ use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use duet_proto::{
-    Answer, Attributes, DataRequest, ElementChange, EpochId, Error, Hlc, KeyChange, Kind, NamespaceId, NodeId, Op,
-    Outcome, Stamp, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart, limits,
-    portion::PAGE_BYTES,
-    row::{self, Row},
+    Answer, Attributes, DataRequest, ElementChange, EpochId, Error, Hlc, KeyChange, NamespaceId, NodeId, Op, Outcome,
+    Stamp, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart, deferred::writer_of, limits, portion::PAGE_BYTES,
+    row,
 };
 use duet_store::{Family, StoreError, View, layout};
-use duet_typed::{Fault, Rows, Stored};
+use duet_typed::{Fault, Rows};
 use itertools::Itertools;
 use tokio::time::Instant;
 
 use super::{
     Outbox,
     lists::{Overlaid, catch_up_store},
+    lives::{self, WaitingLife},
     overlay::{Target, WAITING, error_of, local_read},
     rows::{Entry, Totals},
 };
@@ -119,12 +119,14 @@ pub(super) async fn answer(
     catch_up_store(serving, namespace, request, deadline.max(Instant::now() + Duration::from_secs(1))).await?;
     let totals = outbox.totals();
     let store = cluster.strong.store().snapshot();
-    let rows = Overlaid::open(cluster, &outbox, &*store, EpochId { namespace, epoch: answer.meta.epoch })?;
+    let id = EpochId { namespace, epoch: answer.meta.epoch };
+    let rows = Overlaid::open(cluster, &outbox, &*store, id)?;
+    let seen_writer = (position.undecided < position.untold).then(|| writer_of(cluster.config.me));
     let mut targets = BTreeSet::new();
     if page.next.scanned.is_none() {
         targets = news(&outbox, &*store, totals, &mut position).map_err(fault)?;
         let now_ms = cluster.clock.passed_ms().unwrap_or(0);
-        let has_more = add_ended(&outbox, &*store, namespace, now_ms, &mut position, &mut targets).map_err(fault)?;
+        let has_more = add_ended(&outbox, &*store, id, now_ms, &mut position, &mut targets).map_err(fault)?;
         if begins && (has_more || position.is_behind(totals)) {
             page.next.scanned = Some(Bytes::from_static(REPLICA_DONE));
         }
@@ -134,7 +136,10 @@ pub(super) async fn answer(
         Target::Element(element) => has_types && watch.range.contains(&element.key),
         Target::Receipt(..) | Target::Life(_) => false,
     });
-    show(&rows, page, targets).map_err(fault)?;
+    if show(&rows, page, targets, seen_writer).map_err(fault)? {
+        // The next page may have further outdated events.
+        position.undecided = position.undecided.min(position.untold - 1);
+    }
     page.next.seen =
         WRITERS.into_iter().zip([position.undecided, position.untold, position.unended_ms].map(Hlc)).collect();
     Ok(answer)
@@ -203,12 +208,13 @@ fn endings<'a>(
 fn add_ended(
     outbox: &Outbox,
     store: &dyn View,
-    namespace: NamespaceId,
+    id: EpochId,
     now_ms: u64,
     position: &mut Position,
     targets: &mut BTreeSet<Target>,
 ) -> Result<bool, Fault> {
-    for found in endings(outbox, store, namespace, position.unended_ms)? {
+    let source = (&outbox.rows, store, id);
+    for found in endings(outbox, store, id.namespace, position.unended_ms)? {
         let (end_ms, ending) = found?;
         // A page ends only between two times.
         if end_ms > now_ms || end_ms >= position.unended_ms && targets.len() >= limits::SCAN_ENTRIES as usize {
@@ -218,16 +224,17 @@ fn add_ended(
 
         match ending {
             Ending::Entry(number) => {
-                targets.extend(outbox.rows.entry(store, number)?.iter().flat_map(Entry::targets))
-            }
-            Ending::Row(key) if row::is_life(&key) => {
-                let range = row::rows_of_kinds(&row::owner(&key), Kind::Counter, Kind::Set);
-                for found in Stored::new(store, namespace).range(&range)? {
-                    if let Some(Row::Part(element, _)) = Row::parse(&found?.0) {
-                        targets.insert(Target::Element(element));
+                for target in outbox.rows.entry(store, number)?.iter().flat_map(Entry::targets) {
+                    // A later write may have renewed the TTL.
+                    if let Target::Life(key) = &target
+                        && WaitingLife::read(source, key, number.saturating_sub(1), Some(now_ms))?.begun_by > number
+                    {
+                        lives::add_elements(source, key, targets)?;
                     }
+                    targets.insert(target);
                 }
             }
+            Ending::Row(key) if row::is_life(&key) => lives::add_elements(source, &row::owner(&key), targets)?,
             Ending::Row(key) => targets.extend(row::is_plain(&key).then_some(Target::Key(key))),
         }
     }
@@ -235,21 +242,43 @@ fn add_ended(
 }
 
 /// Gives the events of the replica their shown values, and adds one for each of `targets`.
-fn show(rows: &Overlaid<'_>, page: &mut WatchPage, targets: BTreeSet<Target>) -> Result<(), Fault> {
+///
+/// `seen_writer` is that of the outbox, if the watcher has seen writes while they were waiting. Their events must not take it back
+/// to earlier values. Returns whether the page had such events.
+fn show(
+    rows: &Overlaid<'_>,
+    page: &mut WatchPage,
+    targets: BTreeSet<Target>,
+    seen_writer: Option<NodeId>,
+) -> Result<bool, Fault> {
+    let mut was_outdated = false;
     for event in &mut page.events {
-        let target = match event {
-            WatchEvent::Changed(change) => Target::Key(change.key.clone()),
-            WatchEvent::ElementChanged(change) => Target::Element(change.element.clone()),
+        let (target, stamp) = match event {
+            WatchEvent::Changed(change) => (Target::Key(change.key.clone()), change.stamp),
+            WatchEvent::ElementChanged(change) => (Target::Element(change.element.clone()), change.stamp),
             _ => continue,
         };
-        if rows.waiting(&target.bytes())?.is_some() {
-            *event = event_of(rows, target)?;
+        let is_waiting = rows.waiting(&target.bytes())?.is_some();
+        if is_waiting || Some(stamp.node) == seen_writer {
+            let shown = event_of(rows, target)?;
+            if is_waiting || value_of(&shown) != value_of(event) {
+                was_outdated |= !is_waiting;
+                *event = shown;
+            }
         }
     }
     for target in targets {
         page.events.push(event_of(rows, target)?);
     }
-    Ok(())
+    Ok(was_outdated)
+}
+
+fn value_of(event: &WatchEvent) -> Option<&Bytes> {
+    match event {
+        WatchEvent::Changed(change) => change.value.as_ref(),
+        WatchEvent::ElementChanged(change) => change.value.as_ref(),
+        _ => None,
+    }
 }
 
 fn event_of(rows: &Overlaid<'_>, target: Target) -> Result<WatchEvent, Fault> {

@@ -179,8 +179,40 @@ async fn write_on_both_sides(shop: &Namespace, warehouse: &Namespace) -> Result<
     check(ended.is_none(), "a waiting value outlasts its TTL")?;
     defer(warehouse.batch().put("beat", "last")).await?;
 
+    let_typed_values_end(warehouse).await?;
+
     until(async || shop.batch().put("price", "shop").set_counter("tea", 0).run().await.map_err(text)).await?;
     Ok([(price, Refusal::Changed), (sold, Refusal::Condition)])
+}
+
+/// Lets a cart and a counter end at the warehouse, and begins both again.
+async fn let_typed_values_end(warehouse: &Namespace) -> Result<(), String> {
+    let batch = || warehouse.batch();
+    defer(batch().add_member("cart", "tea").add_member("cart", "milk").expire("cart", 4 * BEAT)).await?;
+    defer(batch().add("calls", 5).expire_once("calls", 4 * BEAT)).await?;
+    defer(batch().remove_member("cart", "milk")).await?;
+    defer(batch().add("calls", 2).expire_once("calls", 400 * BEAT)).await?;
+    let shown = warehouse.with_deferred();
+    expect_typed(&shown, &["tea"], Some(7)).await?;
+
+    sleep(5 * BEAT).await;
+    expect_typed(&shown, &[], None).await?;
+    defer(batch().add_member("cart", "cake").expire("cart", 4000 * BEAT)).await?;
+    defer(batch().add("calls", 1).expire_once("calls", 4000 * BEAT)).await?;
+    expect_typed(&shown, &["cake"], Some(1)).await
+}
+
+async fn expect_typed(namespace: &Namespace, cart: &[&str], calls: Option<i64>) -> Result<(), String> {
+    let mut members = namespace.items(KeyRange::key("cart"));
+    let mut found = Vec::new();
+    while let Some(member) = members.next().await.transpose().map_err(text)? {
+        found.push(member.element.name);
+    }
+    let sum = namespace.counter("calls").get().await.map_err(text)?;
+    check(
+        found == cart && sum == calls,
+        &format!("around their ends, the cart is {found:?}, and the counter {sum:?}"),
+    )
 }
 
 async fn change_namespaces(operator: &Client, saved: &Saved) -> Result<(), String> {
@@ -211,6 +243,8 @@ async fn change_namespaces(operator: &Client, saved: &Saved) -> Result<(), Strin
 async fn resolve(stock: &Namespace) -> Result<(), String> {
     let refused = drained(stock).await?;
     let [price, sale] = &refused[..] else { return Err(format!("after a restart, the list is {refused:?}")) };
+
+    expect_typed(stock, &["cake"], Some(1)).await?;
 
     stock.run_again(price).await.map_err(text)?;
     expect_value(stock, "price", "warehouse").await?;

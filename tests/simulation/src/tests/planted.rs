@@ -145,6 +145,7 @@ planted! {
     a_replay_without_conditions: deferred, Router::ReplaysWithoutConditions, ["its node had not seen"];
     equal_values_that_count_as_seen: deferred_rivals, Router::ValuesAreIdentities, ["its node had not seen"];
     deletes_that_count_as_expiries: deferred_rivals, Router::AbsenceIsExpiry, ["brought back"];
+    an_ended_cart_that_returns: deferred_leftovers, Router::ReplaysSpanEnds, ["around their ends"];
     a_retry_that_runs_after_its_first_copy: deferred_retries, Router::RetriesAreFirstCopies, ["with retries count as"];
     a_mark_of_another_cluster: deferred_rivals, Router::MarksOfAnyDisk, ["has vanished"];
     a_write_that_overtakes_the_outbox: deferred_rivals, Router::OvertakesOutbox, ["has overtaken"];

@@ -1,0 +1,85 @@
+//! The TTLs that waiting writes give counters, sets and maps.
+//!
+//! Such a TTL ends the whole value, also the elements of the replica. The next write then begins a new value:
+//!
+//! ```text
+//!   number     5                  6         (the TTL is over)     7
+//!   write      add x, TTL 2 s     add y                           add z
+//!   shown      x                  x y       nothing               z        begun by 7
+//! ```
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use duet_proto::{EpochId, Kind, frame, next_key, row};
+use duet_store::{StoreError, View};
+use duet_typed::{Fault, Rows as _, Stored};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    overlay::{Effect, Target, has_ended},
+    rows::Rows,
+};
+
+/// Stands for the entry that has not arrived yet, while a value has ended.
+const NEXT_ENTRY: u64 = u64::MAX;
+
+/// The TTL of a typed value after some waiting writes. It is the value of their effect on [`Target::Life`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct WaitingLife {
+    pub(super) end_ms: Option<u64>,
+    /// The number of the entry that has begun a new value after an end, or 0.
+    pub(super) begun_by: u64,
+}
+
+impl WaitingLife {
+    pub(super) fn of(effect: &Effect) -> WaitingLife {
+        effect.value.as_ref().and_then(|value| frame::decode(value).ok()).unwrap_or_default()
+    }
+
+    /// Returns the TTL of a value at a time, by the entries above a mark.
+    pub(super) fn read(
+        (rows, store, id): (&Rows, &dyn View, EpochId),
+        key: &[u8],
+        mark: u64,
+        now_ms: Option<u64>,
+    ) -> Result<WaitingLife, StoreError> {
+        let effects = rows.effects(store, id, &row::life_key(key), mark)?;
+        let life = effects.map(|[_, last]| WaitingLife::of(&last)).unwrap_or_default();
+        Ok(match life {
+            _ if has_ended(life.end_ms, now_ms) => WaitingLife { end_ms: None, begun_by: NEXT_ENTRY },
+            // The replica has the new value.
+            _ if life.begun_by <= mark => WaitingLife { begun_by: 0, ..life },
+            _ => life,
+        })
+    }
+
+    /// Returns whether an element has ended, given its last effect. The first write after an end replaces its element.
+    pub(super) fn hides(self, last: Option<&Effect>) -> bool {
+        last.map_or(0, Effect::replaced_by) < self.begun_by
+    }
+
+    /// Returns the TTL before the changes of a new entry.
+    pub(super) fn continued_by(self, number: u64) -> WaitingLife {
+        WaitingLife { begun_by: self.begun_by.min(number), ..self }
+    }
+}
+
+/// Adds all elements that a typed value has had, in the replica or by waiting writes.
+pub(super) fn add_elements(
+    (rows, store, id): (&Rows, &dyn View, EpochId),
+    key: &[u8],
+    targets: &mut BTreeSet<Target>,
+) -> Result<(), Fault> {
+    let mut range = row::rows_of_kinds(key, Kind::Counter, Kind::Set);
+    let mut add = |row: &Bytes| targets.extend(row::element_of(row).map(Target::Element));
+    for found in Stored::new(store, id.namespace).range(&range)? {
+        let (row, _) = found?;
+        row::split_part(&row).into_iter().for_each(|(element, _)| add(&row.slice_ref(element)));
+    }
+    while let Some(target) = rows.outer_target(store, id, &range, false)? {
+        add(&target);
+        range.start = next_key(&target);
+    }
+    Ok(())
+}
