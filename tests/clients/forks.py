@@ -256,10 +256,11 @@ class Blocking(unittest.TestCase):
 
 def exit_while_the_pool_is_locked():
     """Lets a child run all finalizers, which `os._exit` would skip."""
-    client = connect()
+    # With this option, requests pass through httpx.
+    client = connect(follow_redirects=False)
     watch = client.namespace("forks").watch(key="exit")
     *_, connection = watch._runner._borrowed
-    mutex = connection._transport._pool._optional_thread_lock
+    mutex = connection._client._transport._pool._optional_thread_lock
     mutex.__enter__()
     if child := os.fork():
         mutex.__exit__()

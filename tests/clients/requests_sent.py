@@ -214,7 +214,8 @@ class Timeouts(MockTest):
             stuck = client.namespace("stuck")
             self.node.script = [Exchange.hang] * slots
             for _ in range(slots):
-                self.in_thread(stuck.get, "k")
+                # Gets without options would share a request.
+                self.in_thread(stuck.counter, "k")
             until(lambda: not self.node.script)
 
             self.in_thread(client.namespace("other").get, "k").result(PATIENCE / 2)

@@ -10,12 +10,16 @@ import { DuetError } from "./error.js";
 /** Fewer gets are sent one by one, and more in several batches. */
 const FEWEST = 4;
 const MOST = 128;
+/** A batch has its values in JSON, which is slow for large ones. So after a large value, some gets share no request. */
+const LARGE_BYTES = 16_384;
+const GETS_ALONE = 1000;
 
 /** The gets of one handle that have begun in the same turn of the event loop. */
 export class SharedGets {
   /** @type {Get[]} */
   #waiting = [];
   #underWay = 0;
+  #alone = 0;
   #readOne;
   #readMany;
 
@@ -40,7 +44,10 @@ export class SharedGets {
     }
     this.#underWay++;
     try {
-      return await new Promise((resolve, reject) => this.#waiting.push({ key, resolve, reject }));
+      /** @type {Entry | null} */
+      const entry = await new Promise((resolve, reject) => this.#waiting.push({ key, resolve, reject }));
+      this.#alone = entry && entry.value.length > LARGE_BYTES ? GETS_ALONE : Math.max(this.#alone - 1, 0);
+      return entry;
     } finally {
       this.#underWay--;
     }
@@ -48,7 +55,7 @@ export class SharedGets {
 
   #send() {
     const waiting = this.#waiting.splice(0);
-    while (waiting.length >= FEWEST) void this.#share(waiting.splice(0, MOST));
+    while (waiting.length >= FEWEST && !this.#alone) void this.#share(waiting.splice(0, MOST));
     for (const { key, resolve } of waiting) resolve(this.#readOne(key));
   }
 

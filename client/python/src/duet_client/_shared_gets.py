@@ -17,6 +17,9 @@ from ._values import Entry, from_row
 _FEWEST = 4
 _MOST = 128
 """Fewer gets are sent one by one, and more in several batches."""
+_LARGE_BYTES = 16_384
+_GETS_ALONE = 1000
+"""A batch has its values in JSON, which is slow for large ones. So after a large value, this many gets share no request."""
 
 
 @dataclass(slots=True)
@@ -35,29 +38,33 @@ class SharedGets:
         self._pools = pools
         self._target = target
         self._under_way = 0
+        self._alone = 0
         self._waiting: list[_Get] = []
         self._batches: set[asyncio.Task[None]] = set()
 
     async def get(self, key: Data) -> Entry | None:
-        target = self._target
         self._under_way += 1
         try:
             # A single task must not wait for others.
-            if self._under_way >= _FEWEST:
-                get = _Get(to_key(key), target.ends(), self.loop.create_future())
-                if not self._waiting:
-                    self.loop.call_soon(self._send)
-                self._waiting.append(get)
-
-                row = await get.row
-                if isinstance(row, DuetError):
-                    raise type(row)(*row.args)
-                if row is not None:
-                    return from_row(row, get.key) if "version" in row else None
-                target = replace(target, deadline=get.deadline)
-            return await Runner(self._pools).run(_keys.get(target, key))
+            is_shared = self._under_way >= _FEWEST and not self._alone
+            entry = await (self._get_shared(key) if is_shared else Runner(self._pools).run(_keys.get(self._target, key)))
         finally:
             self._under_way -= 1
+        self._alone = _GETS_ALONE if entry and len(entry.value) > _LARGE_BYTES else max(self._alone - 1, 0)
+        return entry
+
+    async def _get_shared(self, key: Data) -> Entry | None:
+        get = _Get(to_key(key), self._target.ends(), self.loop.create_future())
+        if not self._waiting:
+            self.loop.call_soon(self._send)
+        self._waiting.append(get)
+
+        row = await get.row
+        if isinstance(row, DuetError):
+            raise type(row)(*row.args)
+        if row is None:
+            return await Runner(self._pools).run(_keys.get(replace(self._target, deadline=get.deadline), key))
+        return from_row(row, get.key) if "version" in row else None
 
     def _send(self) -> None:
         waiting = self._waiting
@@ -70,11 +77,14 @@ class SharedGets:
     async def _share(self, gets: list[_Get]) -> None:
         rows: list[dict[str, Any] | DuetError | None] = [None] * len(gets)
         try:
-            if len(gets) > 1 and not self._pools.is_closed:
+            if len(gets) > 1:
                 batch = Batch((), [step.get(get.key) for get in gets])
                 done = await Runner(self._pools).run(batch.send(replace(self._target, deadline=gets[0].deadline)))
                 # During an upgrade, a node of the last release leaves out some facts.
                 rows = [row if "written_ms" in row or "version" not in row else None for row in done["results"]]
+        except RuntimeError:
+            # The client was closed. Each get that still waits raises that error itself.
+            pass
         except DuetError as error:
             # One key may be the cause, for example by a permission or by its size. Each get then finds its own answer.
             if error.kind != "caller" and error.code != "corrupt":
