@@ -50,7 +50,9 @@ impl ClockSteps {
     pub fn last_change(&self) -> Option<(u64, i64)> {
         let (last, earlier) = self.0.split_last()?;
         let before_ms = earlier.last().map_or(0, |step| step.offset_ms);
-        Some((self.date_of(last.from_ms), last.offset_ms.saturating_sub(before_ms)))
+        // A restore adds a step although no clock was set.
+        let change_ms = last.offset_ms.saturating_sub(before_ms);
+        (change_ms.unsigned_abs() >= SMALLEST_STEP_MS).then(|| (self.date_of(last.from_ms), change_ms))
     }
 
     /// Returns the date that the clocks have shown at a time of the cluster, or will show. Both count milliseconds since 1970.

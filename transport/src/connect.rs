@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use duet_proto::readable::moment;
 use duet_proto::{
     ClockSteps, ClusterName, NodeId,
     founding::{Founding, GreetingFields},
@@ -48,11 +49,22 @@ pub const NO_ANSWER: &str = "no answer in time; check that the node is running a
 /// The reason if the machine of a node says that no process has its port.
 const NO_PROCESS: &str = "no process uses this UDP port; check that the node is running and that the port is right";
 
-/// The reasons if one side finds the certificate of the other one outside its validity. Either clock may be the wrong one.
+/// The reason if a node finds the certificate of a client outside its validity.
 const OWN_NOT_VALID: &str = "by the node's clock, this client's certificate has expired or is not valid yet; check the \
                              clocks of both machines, and the certificate's validity";
-const NODE_NOT_VALID: &str = "by this machine's clock, the node's certificate has expired or is not valid yet; check \
-                              the clocks of both machines, and the node's log";
+
+/// Returns the reason if this side has ended a handshake because of the dates in a node's certificate.
+pub(crate) fn node_not_valid(error: &ConnectionError) -> Option<String> {
+    // An error of the transport is one that this side has found.
+    if !matches!(error, ConnectionError::TransportError(_)) || Refusal::of(error) != Some(Refusal::Expired) {
+        return None;
+    }
+    let now = moment(std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
+    Some(format!(
+        "by the clock of this machine, which shows {now} UTC, the node's certificate has expired or is not valid yet; \
+         if this date is right, check the node's clock and its log"
+    ))
+}
 
 /// The reason why a connection could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -86,10 +98,12 @@ pub enum ConnectError {
         refusal: Refusal,
     },
     /// By the clock of this machine, the certificate of the node is not valid.
-    #[error("the connection to {address} was refused: {NODE_NOT_VALID}")]
+    #[error("the connection to {address} was refused: {why}")]
     NodeNotValidNow {
         /// As given.
         address: String,
+        /// The cause, with the date of this machine.
+        why: String,
     },
     /// Another node than the expected one has this address.
     #[error("{address} belongs to {found}, but {expected} was expected there")]
@@ -110,10 +124,9 @@ impl ConnectError {
         match self {
             ConnectError::Tls(error) => error.to_string(),
             ConnectError::Address { source, .. } => source.to_string(),
-            ConnectError::Unreachable { why, .. } => why.clone(),
+            ConnectError::Unreachable { why, .. } | ConnectError::NodeNotValidNow { why, .. } => why.clone(),
             ConnectError::Refused { refusal: Refusal::Expired, .. } => OWN_NOT_VALID.into(),
             ConnectError::Refused { refusal, .. } => refusal.to_string(),
-            ConnectError::NodeNotValidNow { .. } => NODE_NOT_VALID.into(),
             ConnectError::WrongServer { expected, found, .. } => {
                 format!("the address belongs to {found}, but {expected} was expected there")
             }
@@ -302,9 +315,8 @@ impl Connector {
         node: Option<NodeId>,
     ) -> Result<Connection, ConnectError> {
         let failed = |error: ConnectionError| match Refusal::of(&error) {
-            // An error of the transport is one that this side has found.
-            Some(Refusal::Expired) if matches!(error, ConnectionError::TransportError(_)) => {
-                ConnectError::NodeNotValidNow { address: address.to_owned() }
+            _ if let Some(why) = node_not_valid(&error) => {
+                ConnectError::NodeNotValidNow { address: address.to_owned(), why }
             }
             Some(refusal) => ConnectError::Refused { address: address.to_owned(), refusal },
             None => ConnectError::Unreachable { address: address.to_owned(), why: error.to_string() },

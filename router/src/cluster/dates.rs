@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duet_proto::{ClockStep, Error, Level, SMALLEST_STEP_MS, planted_bug, readable::clock_change};
+use duet_proto::{ClockStep, Error, Level, SMALLEST_STEP_MS, audit::AuditEvent, planted_bug, readable::clock_change};
 use tokio::time::{Instant, timeout};
 
 use super::{Cluster, audit, voters};
@@ -49,6 +49,7 @@ async fn note(cluster: &Cluster, step: ClockStep) {
     }
     let change = clock_change(step.offset_ms.saturating_sub(view.clock_steps().last().offset_ms));
     let event = audit::own_event(cluster, None, "follow clocks", format!("most clocks were set {change}"));
+    let event = AuditEvent { time_ms: view.clock_steps().after(step).date_of(cluster.clock.now_ms()), ..event };
     // After a failure, the next look finds the step again.
     if let Ok(true) = audit::execute_as(cluster, &dates::follow_clocks(&view, step), event).await {
         tracing::warn!("the clocks of most nodes were set {change}; dates follow them, and TTLs keep their length");

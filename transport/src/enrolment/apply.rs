@@ -240,6 +240,7 @@ async fn ask(connection: &Connection, application: &Application) -> Option<Resul
 
 fn explain(error: &quinn::ConnectionError) -> String {
     match Refusal::of(error) {
+        _ if let Some(why) = crate::connect::node_not_valid(error) => why,
         Some(Refusal::UnknownAuthority) => "it belongs to another cluster".into(),
         Some(Refusal::Interrupted | Refusal::Handshake) => "a node answers that signs no certificates".into(),
         Some(refusal) => refusal.to_string(),

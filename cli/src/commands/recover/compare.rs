@@ -69,11 +69,14 @@ pub(super) async fn run(client: &Client, file: &Path, printer: Printer) -> Resul
             .iter()
             .try_for_each(|write| deferred::print_lost(name, write, is_decided(write.ticket.number), printer))?;
     }
-    say(format!(
-        "the survivors did not have {}, in {}",
-        counted(found, "write"),
-        counted(compared, "compared namespace")
-    ));
+    say(match compared {
+        0 => "no namespace was compared".into(),
+        _ => format!(
+            "the survivors did not have {}, in {}",
+            counted(found, "write"),
+            counted(compared, "compared namespace")
+        ),
+    });
     if missing > 0 {
         let why = format!(
             "the list is incomplete, because the cluster lacks {} of the file",

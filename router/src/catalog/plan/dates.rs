@@ -7,7 +7,17 @@ use crate::catalog::{Key, View};
 
 /// Plans to note that most wall clocks were set.
 pub(crate) fn follow_clocks(view: &View, step: ClockStep) -> Plan {
-    replace(view, view.clock_steps().after(step))
+    let before = view.clock_steps();
+    let after = before.after(step);
+    let change_ms = after.last().offset_ms.saturating_sub(before.last().offset_ms);
+    let plan = replace(view, after);
+    // The last snapshot keeps its age. With a date in the future, it would hide that no further ones are saved.
+    match &view.last_snapshot {
+        Some(last) if change_ms != 0 => {
+            plan.replace(Key::LastSnapshot, Some(last), &last.record.saturating_add_signed(change_ms))
+        }
+        _ => plan,
+    }
 }
 
 /// Plans the time for a restore, and returns by how much the saved deadlines must move to keep their dates.

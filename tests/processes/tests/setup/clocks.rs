@@ -101,12 +101,17 @@ fn a_cluster_from_a_wrong_clock_gets_right_dates_and_its_snapshot_keeps_them() -
         let mut a = Machine::new()?;
         a.set_clock(wrong_s)?;
         a.set_up("duetd init $LOOPBACK")?;
-        a.run("duet ns create logins; duet put logins ada x --ttl 1d; duet counter add logins visits 1 --ttl 1d")?;
+        a.run("duet ns create logins; duet put logins ada x --ttl 1d; duet add logins visits 1 --ttl 1d")?;
+        a.run("duet snapshot save early")?;
 
         a.set_clock(0)?;
         a.await_status("the dates follow", |status| status["notes"].to_string().contains("most nodes were set"))?;
         a.await_status("the node is healthy", |status| status["healthy"] == true)?;
         ends_tomorrow(&a, &["ada", "visits"])?;
+        a.await_status("the age of the snapshot", |status| {
+            let saved_s = status["last_snapshot_ms"].as_u64().unwrap_or(0) / 1000;
+            UNIX_EPOCH.elapsed().is_ok_and(|now| now.as_secs().abs_diff(saved_s) < 3600)
+        })?;
         a.run("duet snapshot save saved")?;
 
         // Another cluster has had the right time from its beginning.
@@ -151,4 +156,18 @@ fn https_suits_browsers_and_follows_the_advertised_address() -> Result<()> {
     a.start()?;
     let moved = "curl --fail --silent --cacert node/pki/ca.pem --connect-to ::$API https://127.0.0.2/v1/ready";
     until("HTTPS at the new address", || Ok(a.run(moved).is_ok()))
+}
+
+#[test]
+#[ignore = "make test-all: needs other programs"]
+fn a_client_with_a_wrong_clock_is_told_its_own_date() -> Result<()> {
+    let [mut a, laptop] = [Machine::new()?, Machine::new()?];
+    a.set_up("duetd init $LOOPBACK")?;
+    laptop.set_clock(0)?;
+    laptop.run(&a.run("duet client invite ada")?)?;
+
+    laptop.set_clock(400 * DAY_S)?;
+    laptop.fails("duet whoami", "by the clock of this machine, which shows 20")?;
+    laptop.set_clock(0)?;
+    laptop.run("duet whoami").map(drop)
 }
