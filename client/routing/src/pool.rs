@@ -151,6 +151,10 @@ impl Pool {
             _ => None,
         };
         let mut all: Vec<_> = self.with(|targets| targets.values().filter_map(ready).collect());
+        // A closed connection has missed the latest steps of the clocks.
+        if all.iter().any(|connection| !connection.is_closed()) {
+            all.retain(|connection| !connection.is_closed());
+        }
         all.sort_by_cached_key(|connection| connection.date_ms());
         all.get(all.len().saturating_sub(1) / 2).cloned()
     }

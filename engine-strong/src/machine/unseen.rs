@@ -55,10 +55,11 @@ impl ApplyRun<'_> {
                 let judgement = judge_ttl(life.as_ref(), *after_ms, *renew, seen.deadline_ms, now_ms, is_unseen);
                 // A TTL whose time is over ends the whole value, also the elements that were added after that time.
                 let ends_at_once = judgement == Judgement::Run && after_ms.is_some_and(|ms| ms <= 1);
-                return Ok(if ends_at_once && has_row(&rows, key, is_unseen)? {
-                    Judgement::Refuse
-                } else {
-                    judgement
+                return Ok(match ends_at_once && has_row(&rows, key, is_unseen)? {
+                    true if *renew => Judgement::Refuse,
+                    // This TTL was meant only for a new value.
+                    true => Judgement::Skip,
+                    false => judgement,
                 });
             }
             _ => None,

@@ -336,6 +336,11 @@ fn effects(entry: &Entry, changes: &[Action], scene: &Scene) -> Vec<(Target, Eff
                     Action::Typed(TypedAction::Remove(_)) => _ = life.end_ms.take_if(|_| scene.emptied.contains(key)),
                     // An addition changes the TTL only if it begins a new value.
                     _ if begins && !effects.contains_key(&target) => {}
+                    // The replay needs the end under which an addition was made.
+                    _ if life.end_ms.is_some() => {
+                        effects.entry(target).or_insert_with(|| earlier.clone().unwrap_or_default());
+                        continue;
+                    }
                     _ => continue,
                 }
             }

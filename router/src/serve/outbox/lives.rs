@@ -34,7 +34,9 @@ pub(super) struct WaitingLife {
 
 impl WaitingLife {
     pub(super) fn of(effect: &Effect) -> WaitingLife {
-        effect.value.as_ref().and_then(|value| frame::decode(value).ok()).unwrap_or_default()
+        // The effects of release 0.4.0 have only the end.
+        let life = effect.value.as_ref().and_then(|value| frame::decode(value).ok());
+        life.unwrap_or(WaitingLife { end_ms: effect.ends_ms, begun_by: 0 })
     }
 
     /// Returns the TTL of a value at a time, by the entries above a mark.

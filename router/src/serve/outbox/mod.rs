@@ -19,6 +19,7 @@ mod overlay;
 mod replay;
 mod rows;
 mod tickets;
+mod ttls;
 mod watches;
 
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Duration};

@@ -14,24 +14,20 @@ use std::{
 };
 
 use duet_proto::{
-    Action, DataRequest, EpochId, Error, KeyRange, Lifetime, Mode, NamespaceId, Outcome, Recorded, TypedAction, Who,
+    DataRequest, EpochId, Error, Mode, NamespaceId, Outcome, Recorded, Who,
     deferred::{Era, Failed, Handling, Mark, MarkId, Refusal, Replay, ReplayedWrite},
     enrolment::{EnrolledKey, Fingerprint, KeyOwner, server_of_admin},
     planted_bug,
     portion::Portion,
-    row,
 };
 use duet_store::{Batch, ReadError, StoreError, read_record};
 use futures::{StreamExt, future::join, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
-    Outbox, intake, is_cut_off,
-    lives::WaitingLife,
-    mark_id,
-    overlay::Target,
+    Outbox, intake, is_cut_off, mark_id,
     rows::{self, Entry},
-    tickets,
+    tickets, ttls,
 };
 use crate::{
     catalog::{NamespaceRecord, NamespaceState, View},
@@ -289,7 +285,9 @@ impl Drain<'_> {
     }
 
     async fn replay(&mut self, place: Place, mark: u64, mut entries: Vec<Entry>) -> Result<(), Error> {
-        let has_ttls = self.end_before_new_value(&mut entries).map_err(|error| error.at(self.cluster.config.me))?;
+        let cluster = self.cluster;
+        let has_ttls = ttls::end_before_new_value(cluster, &self.outbox.rows, &mut entries)
+            .map_err(|error| error.at(cluster.config.me))?;
         let count = entries.len();
         let first = entries.first().map(|entry| entry.number);
         let bytes = entries.iter().map(Entry::size).sum();
@@ -311,29 +309,6 @@ impl Drain<'_> {
             sleep(ENDING_PAUSE).await;
         }
         Ok(())
-    }
-
-    /// Ends a replay before an entry that follows the end of a typed value. All writes of a replay have one time, so the TTL of an
-    /// earlier entry would also end the new value. Returns whether the replay has such TTLs.
-    fn end_before_new_value(&self, entries: &mut Vec<Entry>) -> Result<bool, StoreError> {
-        let store = &**self.cluster.strong.store();
-        planted_bug!(self.cluster, ReplaysSpanEnds, return Ok(false));
-        let mut ending = BTreeSet::new();
-        for (at, entry) in entries.iter().enumerate() {
-            for life in Vec::from_iter(entry.targets().filter(|target| ending.contains(target))) {
-                let effects = self.outbox.rows.effects(store, entry.id(), &life.bytes(), entry.number - 1)?;
-                if effects.is_some_and(|[own, _]| WaitingLife::of(&own).begun_by == entry.number) {
-                    entries.truncate(at);
-                    return Ok(true);
-                }
-            }
-            let ttls = entry
-                .intent
-                .all_changes()
-                .filter(|change| matches!(change, Action::Typed(TypedAction::Expire { .. })));
-            ending.extend(ttls.flat_map(Target::of_change));
-        }
-        Ok(!ending.is_empty())
     }
 
     /// Checks the permissions of entries again, and takes the time that they have waited off their TTLs.
@@ -371,7 +346,7 @@ impl Drain<'_> {
                 continue;
             }
 
-            self.shorten_ttls(&mut entry).map_err(|error| error.at(cluster.config.me))?;
+            ttls::shorten(cluster, &self.outbox.rows, &mut entry).map_err(|error| error.at(cluster.config.me))?;
             planted_bug!(cluster, ReplaysWithoutConditions, entry.terms = None);
             let otherwise = std::mem::take(&mut entry.intent.otherwise);
             writes.push(ReplayedWrite {
@@ -391,31 +366,6 @@ impl Drain<'_> {
         let chain = self.outbox.rows.certificates(&**cluster.strong.store(), certificate);
         let chain = chain.map_err(|error| error.at(cluster.config.me))?;
         Ok(cluster.monitor.sensors.get().zip(chain).is_some_and(|(sensors, chain)| sensors.refuses(&chain)))
-    }
-
-    /// Takes the time that an entry has waited off its TTLs. A put whose time is over only deletes the value that it has replaced.
-    fn shorten_ttls(&self, entry: &mut Entry) -> Result<(), StoreError> {
-        // An unconfirmed time must not end a value early.
-        let Some(now_ms) = self.cluster.clock.passed_ms().filter(|_| entry.is_time_confirmed) else { return Ok(()) };
-        let waited_ms = now_ms.saturating_sub(entry.deferred_ms);
-        let id = entry.id();
-        let number = entry.number;
-        for change in entry.intent.changes.iter_mut().chain(&mut entry.intent.otherwise) {
-            let later_ttl =
-                |key| self.outbox.rows.effects(&**self.cluster.strong.store(), id, &row::life_key(key), number);
-            match change {
-                Action::Put { key, lifetime: Lifetime::Millis(ms), .. } if *ms <= waited_ms => {
-                    *change = Action::Delete { range: KeyRange::key(key.clone()), limit: 0 };
-                }
-                // A cart that was renewed all through the outage must not end between two replays.
-                Action::Typed(TypedAction::Expire { key, renew: true, .. })
-                    if later_ttl(key)?.is_some_and(|[_, last]| {
-                        last.ends_ms.is_some() && WaitingLife::of(&last).begun_by <= number
-                    }) => {}
-                _ => change.ttl_ms_mut().into_iter().for_each(|ms| *ms = ms.saturating_sub(waited_ms).max(1)),
-            }
-        }
-        Ok(())
     }
 
     /// Sends a replay, and stores the refusals in the mark of its answer.

@@ -354,6 +354,16 @@ impl Rows {
         Ok(Some([decode(&first.0, &first.1)?, decode(&last.0, &last.1)?]))
     }
 
+    /// Returns the effect of one entry on a target.
+    pub(super) fn effect(
+        &self,
+        store: &dyn View,
+        entry: &Entry,
+        target: &[u8],
+    ) -> Result<Option<Effect>, StoreError> {
+        get(store, &self.effect_key(entry.id(), target, entry.number))
+    }
+
     /// Returns the times at which values of waiting entries end, from a time on, each with the number of its entry.
     pub(super) fn endings<'a>(
         &self,

@@ -191,9 +191,10 @@ async fn let_typed_values_end(warehouse: &Namespace) -> Result<(), String> {
     defer(batch().add_member("cart", "tea").add_member("cart", "milk").expire("cart", 4 * BEAT)).await?;
     defer(batch().add("calls", 5).expire_once("calls", 4 * BEAT)).await?;
     defer(batch().remove_member("cart", "milk")).await?;
+    defer(batch().add_member("cart", "toast")).await?;
     defer(batch().add("calls", 2).expire_once("calls", 400 * BEAT)).await?;
     let shown = warehouse.with_deferred();
-    expect_typed(&shown, &["tea"], Some(7)).await?;
+    expect_typed(&shown, &["tea", "toast"], Some(7)).await?;
 
     sleep(5 * BEAT).await;
     expect_typed(&shown, &[], None).await?;

@@ -357,10 +357,13 @@ async fn turn_the_setting_off(sites: &mut Sites) -> Result<(), String> {
 
     [1, 2].iter().for_each(|node| sites.run.world.set_sync(*node, Some(Duration::from_millis(200))));
     sites.set_link(true);
+    let mut unknown = 0;
     let sum = loop {
         match sites.till.batch().add("n", 1).run_or_defer().await {
             Ok(Submitted::Deferred(_)) => tickets += 1,
             Ok(Submitted::Committed(result)) => break result.results,
+            // Without the setting, it is an ordinary write. Its time can end just after the outbox has let it pass.
+            Err(error) if error.class() == duet_client::Class::Unknown => unknown += 1,
             Err(error) => {
                 check(error.class() == duet_client::Class::Retry, &format!("an addition ends with {error}"))?
             }
@@ -368,8 +371,9 @@ async fn turn_the_setting_off(sites: &mut Sites) -> Result<(), String> {
         sleep(Duration::from_millis(100)).await;
     };
     [1, 2].iter().for_each(|node| sites.run.world.set_sync(*node, None));
-    let is_last =
-        matches!(&sum[..], [ActionResult::Read { entries, .. }] if entries[0].value == (tickets + 1).to_string());
+    let is_sum =
+        |n: i32| matches!(&sum[..], [ActionResult::Read { entries, .. }] if entries[0].value == n.to_string());
+    let is_last = (tickets + 1..=tickets + 1 + unknown).any(is_sum);
     check(is_last, "a write has overtaken the outbox")?;
     drained(&sites.run.client.namespace("stock").map_err(text)?).await.map(drop)
 }
