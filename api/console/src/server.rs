@@ -51,7 +51,7 @@ const FILES: &[(&str, &str)] = files! {
     "duet/" from "../../../client/javascript/src/": "index.js" "client.js" "namespace.js" "batch.js" "lease.js" "watch.js"
         "transport.js" "session.js" "encoding.js" "error.js" "addresses.js" "arguments.js" "call.js" "changes.js"
         "clock.js" "credentials.js" "http.js" "lock.js" "mirror.js" "options.js" "requests.js" "slots.js" "steps.js"
-        "unsettled.js" "waiting.js" "outbox.js" "environment.js" "departure.js";
+        "unsettled.js" "waiting.js" "outbox.js" "environment.js" "departure.js" "node_http.js" "shared_gets.js";
 };
 
 /// Knows the users of one connection.
@@ -130,5 +130,21 @@ async fn call(authenticator: &dyn Authenticator, name: &str, request: Request) -
         Some(session) => session.call(name, &body().await?).await,
         None if authenticator.takes_passwords() => Err(refused("needs_login", "log in first")),
         None => Err(refused("needs_link", "open the whole link that `duet web` has printed")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::FILES;
+
+    /// A single missing module leaves the page empty.
+    #[test]
+    fn all_modules_are_served() {
+        for (url, folder) in [("", "page"), ("duet/", "../../client/javascript/src")] {
+            for file in std::fs::read_dir(format!("{}/{folder}", env!("CARGO_MANIFEST_DIR"))).unwrap() {
+                let name = format!("{url}{}", file.unwrap().file_name().display());
+                assert!(!name.ends_with(".js") || FILES.iter().any(|(served, _)| *served == name), "{name}");
+            }
+        }
     }
 }
