@@ -17,7 +17,7 @@ pub type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 pub type RowRange = (Family, Bytes, Bytes);
 
 /// A readable state of a store.
-pub trait View: Sync {
+pub trait View {
     /// Returns the value of a key.
     ///
     /// # Errors

@@ -12,28 +12,19 @@
 //!            └─► the summary: digest and counts, which the engine stores with its own state
 //! ```
 
-mod deleted_runs;
 mod gaps;
 mod key_lists;
 mod size;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use duet_proto::{Hlc, KeyRange, Kind, NamespaceId, Record, RecordError, Stamp, Summary, next_key, row};
 use parking_lot::Mutex;
 
-use self::{
-    deleted_runs::{DeletedRuns, Skipping},
-    gaps::Gaps,
-    key_lists::KeyLists,
-    size::Size,
-};
+use self::{gaps::Gaps, key_lists::KeyLists, size::Size};
 pub use self::{
     key_lists::SideCache,
     size::{exact_size, live_size, put_size, recount, stored_size},
@@ -84,7 +75,6 @@ pub struct Table {
     size: Size,
     /// Reads add to it, so it needs a lock.
     gaps: Mutex<Gaps>,
-    deleted_runs: Arc<Mutex<DeletedRuns>>,
     key_lists: KeyLists,
 }
 
@@ -111,7 +101,6 @@ impl Table {
             litter_from: None,
             size: Size::open(view, namespace, summary)?,
             gaps: Mutex::default(),
-            deleted_runs: Arc::default(),
             key_lists: KeyLists::default(),
         };
         table.find_deadline(view, &layout::expiry_prefix(namespace))?;
@@ -154,11 +143,6 @@ impl Table {
             Some(record) => Ok(record.clone()),
             None => read_record(view, self.namespace, key),
         }
-    }
-
-    /// Returns the same view, whose scans of this table's records need not pass the same deleted rows again and again.
-    pub fn skipping<'a>(&self, view: &'a dyn View) -> impl View + use<'a> {
-        Skipping { view, runs: self.deleted_runs.clone() }
     }
 
     /// Returns the unwritten changes of a range.
@@ -276,14 +260,10 @@ impl Table {
 
     /// Adds the unwritten changes to `batch`. Each row appears once, and in the order of keys.
     pub fn write(&mut self, summary: &Summary, batch: &mut Batch) {
-        let mut deleted_runs = self.deleted_runs.lock();
         for (key, record) in std::mem::take(&mut self.records) {
             let row = layout::data_key(self.namespace, &key);
             match record {
-                Some(record) => {
-                    deleted_runs.fill(&row);
-                    batch.put(Family::Data, row, record.encode(&key));
-                }
+                Some(record) => batch.put(Family::Data, row, record.encode(&key)),
                 None => batch.delete(Family::Data, row),
             }
         }

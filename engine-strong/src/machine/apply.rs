@@ -39,7 +39,6 @@ impl Machine {
         view: &dyn View,
         entries: impl IntoIterator<Item = Committed>,
     ) -> Result<Vec<Applied>, MachineError> {
-        let view = &self.table.skipping(view);
         let mut run = ApplyRun {
             view,
             group: &self.group,

@@ -25,7 +25,6 @@ impl Machine {
     /// Like [`Machine::read`], without the values whose TTL is over at a time. Only the log ends values, so a replica without a
     /// leader still has them.
     pub(crate) fn read_at(&self, view: &dyn View, op: &Op, time_ms: u64) -> Result<Outcome, Error> {
-        let view = &self.table.skipping(view);
         let outcome = match op {
             Op::Get { key } => load(&self.table, view, key).map(|record| {
                 let record = record.map(|record| record.at(key, time_ms));

@@ -1,6 +1,6 @@
 //! The table beside a map of records.
 
-use std::sync::Arc;
+use std::{cell::Cell, sync::Arc};
 
 use duet_proto::{Attributes, Body, Element, Expiry, Hlc, Kind, NodeId, portion::Shrunk};
 use proptest::prelude::*;
@@ -98,7 +98,7 @@ impl Pair {
 }
 
 /// A store without a cache that counts its seeks.
-struct Seeks(Arc<MemoryStore>, Mutex<u32>);
+struct Seeks(Arc<MemoryStore>, Cell<u32>);
 
 impl View for Seeks {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
@@ -106,7 +106,7 @@ impl View for Seeks {
     }
 
     fn scan(&self, family: Family, from: &[u8], to: Option<&[u8]>) -> Result<Scan<'_>, StoreError> {
-        *self.1.lock() += 1;
+        self.1.set(self.1.get() + 1);
         self.0.scan(family, from, to)
     }
 
@@ -124,12 +124,12 @@ fn an_uncached_counter_needs_one_seek_and_a_ttl_none() {
         pair.replace(sum, exists.then(|| Record::tombstone(Stamp::default())));
         pair.run(Step::Write, Stamp::default());
         let table = pair.table;
-        let seeks = Seeks(pair.store, Mutex::new(0));
+        let seeks = Seeks(pair.store, Cell::new(0));
         table.keys_of(&seeks, &row::life_key(&counter.key)).unwrap();
-        assert_eq!(*seeks.1.lock(), 0);
+        assert_eq!(seeks.1.get(), 0);
         table.keys_of(&seeks, &row::element_prefix(&counter)).unwrap();
         assert!(exists || table.is_gap(&seeks, &row::rows_of_kinds(&counter.key, Kind::Map, Kind::Set)).unwrap());
-        assert_eq!(*seeks.1.lock(), 1);
+        assert_eq!(seeks.1.get(), 1);
     }
 }
 
