@@ -57,7 +57,8 @@ pub(super) fn drain(view: &View, node: NodeId, drain: bool) -> Result<Plan, Erro
         && view.successor(node).is_none()
         && let Ok(removal) = remove(view, unused)
     {
-        return Ok(Plan { goal: Goal::Again, ..removal });
+        // In a step of its own, the removal would let the node count as drained, and its replicas would begin to move.
+        return Ok(set_phase(removal, view, node, NodePhase::Serving));
     }
     set_phase(plan, view, node, if drain { NodePhase::Draining } else { NodePhase::Serving }).exclusive(view)
 }
