@@ -23,6 +23,12 @@ test("gets that begin together share a request", async (t) => {
   assert.deepEqual([entries.map(({ text }) => text), node.requests.length], [keys, 1]);
 });
 
+test("a path may have spaces and other scripts", async (t) => {
+  const node = await mock(t, (request) => request.answer({}));
+  await new Client(node.url, PATIENT).request("GET", "/v1/users/é b");
+  assert.equal(node.requests[0].path, "/v1/users/%C3%A9%20b");
+});
+
 describe("waits", () => {
   test("hanging requests block neither other namespaces, nor other sessions, nor local reads", async (t) => {
     const node = await mock(t, (request) => request.query.key === "free" && request.answer("v"));

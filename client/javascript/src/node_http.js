@@ -34,7 +34,9 @@ export function nodeSender(secureContext) {
     const { module, agent, host, port, prefix } = servers.get(address) ?? serverAt(address);
     // Node.js would send the body of a DELETE without its length.
     if (body) headers["content-length"] = String(body.length);
-    const request = module.request({ agent, host, port, method, path: prefix + target, headers });
+    // Unlike `fetch`, this module escapes nothing in a path.
+    const path = prefix + target.replace(/[^!-~]+/g, encodeURIComponent);
+    const request = module.request({ agent, host, port, method, path, headers });
 
     let isConnected = false;
     request.on("socket", (/** @type {any} */ socket) => {
