@@ -74,7 +74,8 @@ pub(super) fn shorten(cluster: &Cluster, rows: &Rows, entry: &mut Entry) -> Resu
     Ok(())
 }
 
-/// Lets an addition to a value that has ended also end. An earlier replay may have ended the value, so it would begin a new one without a TTL.
+/// Lets an addition to a value that has ended also end. An earlier replay may have ended the value, so the addition
+/// would begin a new one without a TTL.
 fn end_again(entry: &mut Entry, ended: &BTreeSet<Bytes>) {
     let Some(terms) = entry.terms.as_mut().filter(|_| !ended.is_empty()) else { return };
     let mut seen_otherwise = terms.seen.split_off(entry.intent.changes.len().min(terms.seen.len()));
