@@ -47,12 +47,13 @@ export class Client {
 
   /**
    * Returns a client for the variables of `client.env`: `DUET_URLS`, `DUET_CACERT`, `DUET_CERT` and `DUET_KEY`. It needs Node.js.
-   * @param {Omit<Options, "fetch">} options
+   * With the option `fetch`, that function must trust the authority and show the certificate.
+   * @param {Options} options
    */
   static fromEnv(options = {}) {
     const { addresses, sender } = environment();
     const client = new Client(addresses, options);
-    if (sender) client.#transport.sender = sender;
+    if (sender && !options.fetch) client.#transport.sender = sender;
     return client;
   }
 

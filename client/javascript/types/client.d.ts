@@ -50,9 +50,10 @@ export declare class Client {
     constructor(addresses: string | string[], options?: Options);
     /**
      * Returns a client for the variables of `client.env`: `DUET_URLS`, `DUET_CACERT`, `DUET_CERT` and `DUET_KEY`. It needs Node.js.
-     * @param {Omit<Options, "fetch">} options
+     * With the option `fetch`, that function must trust the authority and show the certificate.
+     * @param {Options} options
      */
-    static fromEnv(options?: Omit<Options, "fetch">): Client;
+    static fromEnv(options?: Options): Client;
     /**
      * Returns a namespace, without a request.
      * @param {string} name
