@@ -4,7 +4,7 @@
 `duet_client.aio.Client` has the same methods for asyncio.
 """
 
-from . import aio, step, when
+from . import step, when
 from ._arguments import Data
 from ._blocking import Client, Lease, Lock, Mirror, Namespace, Watch
 from ._deferred import Deferred, DeferredWrite, DeferredWrites, Fate
@@ -24,6 +24,7 @@ from ._values import (
     StepResult,
     Window,
 )
+lazy from . import aio
 
 __all__ = [
     "DELETE",

@@ -6,7 +6,6 @@ wait for one. The stuck requests of one namespace would then slow down all other
 httpx takes most of the time of a request. So a connection is direct, unless it needs a proxy or an option of httpx.
 """
 
-import asyncio
 import ipaddress
 import ssl
 import threading
@@ -16,6 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 from weakref import WeakSet
+lazy import asyncio
 
 import httpx
 
@@ -24,7 +24,7 @@ from ._effects import Signal
 from ._forks import Owner, PerProcess, protect
 from ._messages import Address, Response
 
-Loop = asyncio.AbstractEventLoop | None
+type Loop = asyncio.AbstractEventLoop | None
 
 _LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=64)
 _FOR_TRANSPORT = ["verify", "cert", "http1", "http2", "limits", "proxy"]
