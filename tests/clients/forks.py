@@ -148,7 +148,7 @@ class Blocking(unittest.TestCase):
     def test_the_mutexes_are_held(self):
         # No public call holds a mutex long enough for a test.
         target = self.data._target
-        with target.session._lock.get(), target.namespace.writes._numbers.get().lock:
+        with target.session._lock.get(), target.namespace.writes.numbers.get()._lock:
             join(start(self.read_and_count, 1))
 
     def test_a_child_continues_the_session(self):

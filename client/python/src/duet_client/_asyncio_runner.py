@@ -3,7 +3,7 @@
 import asyncio
 import threading
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import Any
 
 from ._asyncio_connections import Connection
@@ -33,7 +33,7 @@ class Runner:
         """Returns the result of an operation. Raises `Stopped` once the runner's signal is set."""
         resume: Callable[[Any], Effect] = operation.send
         outcome: object = None
-        with closing(operation):
+        try:
             while True:
                 try:
                     effect = resume(outcome)
@@ -49,6 +49,8 @@ class Runner:
                     outcome = error
                     resume = operation.throw
                 self._check()
+        finally:
+            operation.close()
 
     def start(self, operation: Operation[None], *, keeps_stream: bool = False) -> asyncio.Task[None]:
         """Runs an operation in its own task, which the runner's signal ends."""

@@ -1,5 +1,6 @@
 """The two kinds of blocking connections: a direct one, and one through httpx for its options."""
 
+import time
 from collections.abc import Iterator
 from contextlib import nullcontext, suppress
 from typing import Any
@@ -8,7 +9,7 @@ import httpcore
 import httpx
 
 from . import _http, _httpx, _sockets
-from ._effects import Send, Signal, time_until
+from ._effects import Send, Signal
 from ._forks import note_socket
 from ._messages import Message, Response, Unanswered
 from ._pools import Direct
@@ -34,12 +35,10 @@ class DirectConnection:
         self._reader.expect(message.method)
         self._silence = message.silence
         try:
-            with stop.calling(self._interrupt) if stop else nullcontext():
-                self._write(_http.encode(message), message.patience, send.deadline)
-                while True:
-                    self._read(send.deadline)
-                    if response := self._reader.response(send.stream):
-                        return response
+            if stop is None:
+                return self._exchange(send)
+            with stop.calling(self._interrupt):
+                return self._exchange(send)
         except OSError as error:
             raise Unanswered(error, is_broken=not isinstance(error, TimeoutError)) from None
 
@@ -71,6 +70,13 @@ class DirectConnection:
             raise Unanswered(error, is_unsent=True) from None
         self._socket = self._stream.get_extra_info("socket")
 
+    def _exchange(self, send: Send) -> Response:
+        self._write(_http.encode(send.message), send.message.patience, send.deadline)
+        while True:
+            self._read(send.deadline)
+            if response := self._reader.response(send.stream):
+                return response
+
     def _write(self, data: bytes, patience: float, deadline: float) -> None:
         rest = memoryview(data)
         try:
@@ -88,7 +94,7 @@ class DirectConnection:
         self._reader.feed(self._socket.recv(_PIECE))
 
     def _limit(self, seconds: float, deadline: float) -> None:
-        seconds = min(seconds, time_until(deadline))
+        seconds = min(seconds, deadline - time.monotonic())
         if seconds <= 0:
             raise TimeoutError("timed out")
         # Setting it is a call of the kernel.

@@ -3,7 +3,7 @@
 import inspect
 import threading
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import Any
 
 from ._blocking_connections import Connection
@@ -31,7 +31,7 @@ class Runner:
         """Returns the result of an operation. Raises `Stopped` once the runner's signal is set."""
         resume: Callable[[Any], Effect] = operation.send
         outcome: object = None
-        with closing(operation):
+        try:
             while True:
                 try:
                     effect = resume(outcome)
@@ -47,6 +47,8 @@ class Runner:
                     outcome = error
                     resume = operation.throw
                 self._check()
+        finally:
+            operation.close()
 
     def disconnect(self) -> None:
         if self._borrowed is None or not self._owner.is_this_process:
@@ -56,16 +58,14 @@ class Runner:
         response = self._response
         self._borrowed = self._response = None
         connection.finish()
-        if not pool.keep(address, connection, is_reusable(response) and not self._is_stopped):
+        # The signal may have shut the socket down.
+        is_stopped = self._stop is not None and self._stop.is_set
+        if not pool.keep(address, connection, is_reusable(response) and not is_stopped):
             connection.close()
-
-    @property
-    def _is_stopped(self) -> bool:
-        return self._stop is not None and self._stop.is_set
 
     def _check(self) -> None:
         self._owner.check("this request", "the parent completes it")
-        if self._is_stopped or (self._stop and self._pools.is_closed):
+        if self._stop and (self._stop.is_set or self._pools.is_closed):
             raise Stopped
 
     def _perform(self, effect: Effect) -> object:

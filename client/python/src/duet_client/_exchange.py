@@ -3,7 +3,6 @@
 import enum
 import math
 import random
-import re
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -26,7 +25,7 @@ SILENCE = 25.0
 """The time after which a silent stream counts as broken. A node sends something at least every 20 seconds."""
 _LOGIN = "/v1/login"
 _LONGEST_URL = 65_536
-_UNESCAPED = re.compile(r"[A-Za-z0-9_./~-]*")
+_UNESCAPED = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_./~-"
 _LARGE_BODY = 65_536
 _QUORUM_PATIENCE = 1.5
 """The time in which a call looks for a node with a quorum. An outage of a site lasts longer than any timeout."""
@@ -51,7 +50,7 @@ class Request:
         return Request(method, path, query, headers, self.body, self.repeat, self.footprint, self.wait_until, self.stream)
 
 
-@dataclass
+@dataclass(slots=True)
 class Attempt:
     """The result of sending a request once."""
 
@@ -94,7 +93,7 @@ class Call:
         rounds = 0
         began = time.monotonic()
         while True:
-            is_hurried = time_until(self._deadline) < self._patience
+            attempt_began = time.monotonic()
             try:
                 attempt = yield from self._attempt()
             except DuetError as unsent:
@@ -109,6 +108,7 @@ class Call:
                 return attempt.response
 
             # The reason of a node, such as `no_quorum`, says more than a dead node or the end of the time.
+            is_hurried = self._deadline - attempt_began < self._patience
             is_vague = error.code in ("unreachable", "http_error") or (error.code == "timed_out" and is_hurried)
             if not error.is_passing or (not attempt.is_corrected and not (reported and is_vague)):
                 reported = error
@@ -282,10 +282,10 @@ def ignoring[T](code: str, operation: Operation[T]) -> Operation[T | None]:
 
 
 def _parameter(value: Any, name: str) -> str:
-    if type(value) is str and _UNESCAPED.fullmatch(value):
-        return value
+    if type(value) is str:
+        value = value.encode()
     if type(value) is bytes:
-        return quote_from_bytes(value)
+        return quote_from_bytes(value) if value.strip(_UNESCAPED) else value.decode()
     if isinstance(value, enum.Enum):
         value = value.value
     return quote_from_bytes(to_bytes(str(value).lower() if isinstance(value, int | float) else value, name))

@@ -37,11 +37,11 @@ class Owner:
     """The process that has created an object."""
 
     def __init__(self) -> None:
-        self._process = _this_process()
+        self._process = (os.getpid(), _generation)
 
     @property
     def is_this_process(self) -> bool:
-        return self._process == _this_process()
+        return self._process == (os.getpid(), _generation)
 
     def check(self, subject: str, remedy: str) -> None:
         """Raises `ForkError` in every other process."""
@@ -58,12 +58,13 @@ class PerProcess[T]:
         self._values: dict[tuple[int, int], T] = {}
 
     def get(self) -> T:
-        value = self.existing()
+        process = (os.getpid(), _generation)
+        value = self._values.get(process)
         # If two threads create a value at once, both use the first. A mutex here could be inherited while it is held.
-        return self._values.setdefault(_this_process(), self._create()) if value is None else value
+        return self._values.setdefault(process, self._create()) if value is None else value
 
     def existing(self) -> T | None:
-        return self._values.get(_this_process())
+        return self._values.get((os.getpid(), _generation))
 
 
 def protect(holder: object) -> None:
@@ -83,10 +84,6 @@ def note_socket(stream: Any) -> None:
     with suppress(Exception):
         if stream is not None and stream not in _streams:
             _streams[stream] = os.fstat(stream.get_extra_info("socket").fileno())
-
-
-def _this_process() -> tuple[int, int]:
-    return os.getpid(), _generation
 
 
 def _enter_child() -> None:

@@ -16,7 +16,7 @@ from ._exchange import Request, ignoring
 from ._leases import LeaseBase, lease_id
 from ._options import ReadOne, parameters
 from ._target import Target
-from ._values import Entry, from_body
+from ._values import Entry, version_of
 
 
 class Delete(enum.Enum):
@@ -61,7 +61,7 @@ def put(
     exclusive(ttl=ttl, lease=lease)
     query = {"ttl": ttl_span(ttl, "keep"), "lease": lease_id(lease)}
     response = yield from target.write("PUT", "keys/", key, query, value, headers=condition(if_version, if_absent))
-    return from_body(key, response).version
+    return version_of(response)
 
 
 def put_json(target: Target, key: Data, value: object, **options: Unpack[Put]) -> Operation[str]:

@@ -15,7 +15,7 @@ from ._exchange import Request, ignoring
 from ._feed import Feed
 from ._leases import LeaseBase, LeaseState
 from ._target import Target
-from ._values import Holder, from_body, from_text
+from ._values import Holder, from_text, version_of
 
 _POLL = 10.0
 """The longest wait of one request. Proxies end requests that stay silent for long."""
@@ -82,8 +82,6 @@ class Waiter:
             raise
 
         yield Spawn(_watch(self._target, place), place.lease.ended)
-        # A watch through a paused node stays silent for a long time before it changes to another node.
-        yield Spawn(_poll(self._target, place, min(place.lease.ttl / 3, _POLL)), place.lease.ended)
         return place
 
     def _queue(self) -> Operation[Place]:
@@ -133,6 +131,9 @@ def _try_to_revoke(lease: LeaseState) -> Operation[None]:
 def _watch(target: Target, place: Place) -> Operation[None]:
     """Returns as soon as the place has changed."""
     yield pause(_BRIEF)
+    # A watch through a paused node stays silent for a long time before it changes to another node.
+    yield Spawn(_poll(target, place, min(place.lease.ttl / 3, _POLL)), place.lease.ended)
+
     feed = Feed(target, {"key": place.key, "present": True})
     is_present = False
     with suppress(DuetError):
@@ -167,4 +168,4 @@ def _version(target: Target, key: bytes, lease: LeaseState, deadline: float) -> 
     """Returns the version of a key, if the key is a place of this lease."""
     call = target.call(Request("GET", "keys/", {"key": key}), deadline=deadline)
     response = yield from ignoring("not_found", call.run())
-    return from_body(key, response).version if response and response.headers.get("duet-lease") == lease.id else None
+    return version_of(response) if response and response.headers.get("duet-lease") == lease.id else None

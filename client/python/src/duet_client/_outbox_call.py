@@ -11,6 +11,7 @@ from ._errors import DuetError
 from ._exchange import Attempt, Request
 from ._messages import Response
 from ._nodes import Queue
+from ._session import Tokens
 from ._session_call import SessionCall
 from ._writes import Outbox
 
@@ -54,7 +55,7 @@ class OutboxCall(SessionCall):
             super()._change_node()
             self._node_id = _NO_ID
 
-    def _complete(self, tokens: set[str]) -> tuple[Request, int | None]:
+    def _complete(self, tokens: Tokens) -> tuple[Request, int | None]:
         request, limit = super()._complete(tokens)
         if self._names_node:
             request = replace(request, headers={**request.headers, "duet-node": self._node_id})
@@ -62,7 +63,7 @@ class OutboxCall(SessionCall):
             request = replace(request, query={**request.query, "defer": "repeated"})
         return request, limit
 
-    def _learn(self, attempt: Attempt, covered: set[str]) -> None:
+    def _learn(self, attempt: Attempt, covered: Tokens) -> None:
         super()._learn(attempt, covered)
         if self._is_miss(attempt.response) and attempt.error and attempt.error.code == "not_here":
             self._misses += 1

@@ -1,16 +1,15 @@
 """A call for data. It waits for a slot, carries the session, and protects a write against its own late copies."""
 
 import time
-from contextlib import ExitStack
 
 from ._effects import Operation, Wait, pause
 from ._errors import DuetError, timed_out
 from ._exchange import Attempt, Call, Request
 from ._messages import Response
 from ._nodes import Nodes, Queue, Route, SharedNamespace
-from ._session import Session, tokens_in
+from ._session import Session, Tokens, tokens_in
 from ._tuning import Tuning
-from ._writes import NO_POSITION
+from ._writes import NO_POSITION, Numbers
 
 _HEADER_BYTES = 7000
 """The longest `Duet-Session`. By default, nginx refuses a line of 8 kB."""
@@ -36,36 +35,46 @@ class SessionCall(Call):
         self._writes = namespace.writes
         self._session = session
         self._tuning = tuning
-        self._cleanup = ExitStack()
+        self._numbers: Numbers | None = None
         self._number = 0
         self._position: str | None = None
         self._window_ms = 1000 + len(request.body or b"") // 1000
         """The time that an unnumbered write may take to get its stamp."""
 
     def run(self) -> Operation[Response]:
-        with self._cleanup:
+        try:
             return (yield from super().run())
+        finally:
+            if self._numbers:
+                self._numbers.end(self._number)
 
     def _attempt(self) -> Operation[Attempt]:
+        footprint = self._request.footprint
         if self._request.stream and self._route.has_bad_gateway:
             yield from self._await_proxy()
-        yield from self._await_earlier_writes()
+        if footprint and (earlier := self._session.unsettled.limit(footprint)):
+            yield from self._await_earlier_writes(earlier)
 
-        with self._namespace.slots.get()[self._queue()].claim() as granted:
+        slots = self._namespace.slots.get()[self._queue()]
+        granted = slots.claim()
+        try:
             if not granted.is_set:
                 yield Wait(granted, self._last_start)
             if not granted.is_set:
                 raise timed_out("too many other requests for this namespace are under way")
 
-            yield from self._prepare_write()
+            if footprint and not self.sent:
+                yield from self._prepare_write()
             covered = self._session.tokens()
-            tokens = yield from self._shorten(covered)
-            token = yield from self._log_in()
+            tokens = covered if _fit(covered) else (yield from self._shorten(covered))
+            token = (yield from self._log_in()) if self._nodes.login else self._nodes.token
             self._choose_node()
 
             attempt = yield from self._send_in_session(tokens, token)
             self._learn(attempt, covered)
             return attempt
+        finally:
+            slots.leave(granted)
 
     def _queue(self) -> Queue:
         if self._request.query.get("local"):
@@ -85,13 +94,10 @@ class SessionCall(Call):
             if error.is_passing:
                 raise
 
-    def _await_earlier_writes(self) -> Operation[None]:
+    def _await_earlier_writes(self, limit: int) -> Operation[None]:
         """Waits until no unsettled write of the same keys can run. The node would wait too, but within one attempt's time."""
         now = self._nodes.clock.now()
-        if self._request.footprint is None or now is None:
-            return
-
-        wait = (self._session.unsettled.limit(self._request.footprint) - now) / 1000
+        wait = 0 if now is None else (limit - now) / 1000
         if wait > 0:
             if time.monotonic() + wait >= self._last_start:
                 raise timed_out("an earlier write of this session may still run")
@@ -100,18 +106,18 @@ class SessionCall(Call):
     def _prepare_write(self) -> Operation[None]:
         """Numbers the write, and makes sure that it cannot run before the client knows the cluster's time."""
         clock = self._nodes.clock
-        if self._request.footprint is None or self.sent:
-            return
-
         if self._request.repeat == "numbered":
-            self._number = self._cleanup.enter_context(self._writes.number())
+            numbers = self._writes.numbers.get()
+            self._number = numbers.begin()
+            self._numbers = numbers
             self._position = self._writes.position or (NO_POSITION if clock.is_stale else None)
         elif clock.is_stale:
             yield from self._empty_batch([])
 
-    def _shorten(self, tokens: set[str]) -> Operation[set[str]]:
+    def _shorten(self, tokens: Tokens) -> Operation[Tokens]:
         """Lets a node join tokens until they fit into one header."""
-        while len(part := _fitting(tokens)) < len(tokens):
+        while not _fit(tokens):
+            part = _fitting(tokens)
             response = yield from self._empty_batch(part)
             joined = tokens_in(response.headers.get("duet-session", ""))
             if not 0 < len(joined) < len(part):
@@ -126,7 +132,7 @@ class SessionCall(Call):
         self._nodes.clock.note(response)
         return response
 
-    def _send_in_session(self, tokens: set[str], token: str | None) -> Operation[Attempt]:
+    def _send_in_session(self, tokens: Tokens, token: str | None) -> Operation[Attempt]:
         request, limit = self._complete(tokens)
         is_settled = False
         try:
@@ -140,22 +146,21 @@ class SessionCall(Call):
             if request.footprint and limit and not is_settled:
                 self._session.unanswered(request.footprint, limit, self._namespace.path.rpartition("/")[2])
 
-    def _complete(self, tokens: set[str]) -> tuple[Request, int | None]:
+    def _complete(self, tokens: Tokens) -> tuple[Request, int | None]:
         """Returns the request for this attempt, and the time before which the node must stamp it."""
         request = self._request
         method = request.method
-        query = dict(request.query)
+        query = request.query
         headers = dict(request.headers)
         limit = None
 
-        if self._position:
-            headers |= self._writes.headers(self._number, self._position)
+        if self._numbers and self._position:
+            headers |= self._numbers.headers(self._number, self._position)
 
-        now = self._nodes.clock.now()
-        if request.footprint and now is not None:
+        if request.footprint and (now := self._nodes.clock.now()) is not None:
             # nginx repeats a PUT or a DELETE on another node, and hides that the first copy may have run.
             if method in ("PUT", "DELETE"):
-                query["_method"] = method
+                query = {**query, "_method": method}
                 method = "POST"
             if after := self._session.unsettled.limit(request.footprint):
                 tokens = tokens | {f"after.{after}"}
@@ -167,7 +172,7 @@ class SessionCall(Call):
             headers["duet-session"] = ",".join(tokens)
         return request.changed(method, request.path, query, headers), limit
 
-    def _learn(self, attempt: Attempt, covered: set[str]) -> None:
+    def _learn(self, attempt: Attempt, covered: Tokens) -> None:
         response = attempt.response
         self._nodes.clock.note(response)
         if "duet-node" in response.headers:
@@ -200,7 +205,12 @@ class SessionCall(Call):
         return super()._may_repeat(error) or (self._position is not None and error.code != "session_expired")
 
 
-def _fitting(tokens: set[str]) -> list[str]:
+def _fit(tokens: Tokens) -> bool:
+    """Returns whether all tokens fit into one header."""
+    return len(tokens) <= _HEADER_TOKENS and len(",".join(tokens)) < _HEADER_BYTES
+
+
+def _fitting(tokens: Tokens) -> list[str]:
     """Returns as many tokens as fit into one header."""
     part: list[str] = []
     size = 0

@@ -2,11 +2,12 @@
 
 import threading
 from collections import OrderedDict
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 from ._effects import Signal
 from ._forks import Owner
+
+_GRANTED = Signal()
+_GRANTED.set()
 
 
 class Slots:
@@ -18,24 +19,22 @@ class Slots:
         self._lock = threading.RLock()
         self._owner = Owner()
 
-    @contextmanager
-    def claim(self) -> Iterator[Signal]:
-        """Joins the queue. From the moment at which the signal is set, the block has a slot."""
-        granted = Signal()
+    def claim(self) -> Signal:
+        """Joins the queue. The caller has a slot from the moment at which the signal is set, until it calls `leave`."""
         with self._lock:
             if self._free:
                 self._free -= 1
-                granted.set()
-            else:
-                self._waiting[granted] = None
-        try:
-            yield granted
-        finally:
-            # A forked child gets here when it drops a request of its parent.
-            if self._owner.is_this_process:
-                self._leave(granted)
+                return _GRANTED
+            granted = Signal()
+            self._waiting[granted] = None
+            return granted
 
-    def _leave(self, granted: Signal) -> None:
+    def leave(self, granted: Signal) -> None:
+        """Gives up a slot, or the place in the queue."""
+        # A forked child gets here when it drops a request of its parent.
+        if not self._owner.is_this_process:
+            return
+
         with self._lock:
             if not granted.is_set:
                 del self._waiting[granted]

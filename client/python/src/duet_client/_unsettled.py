@@ -50,7 +50,7 @@ class Clock:
         return time.monotonic() > self._heard + _TRUSTED
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Footprint:
     """The keys that a write can change."""
 

@@ -127,6 +127,8 @@ class NamespaceInfo(TypedDict):
 
 
 def from_text(text: Text | Data) -> bytes:
+    if type(text) is str:
+        return text.encode()
     return base64.b64decode(text["base64"]) if isinstance(text, dict) else to_bytes(text)
 
 
@@ -136,7 +138,7 @@ def to_json(document: object) -> bytes:
 
 def from_row(row: dict[str, Any], key: bytes = b"") -> Entry:
     return Entry(
-        key=from_text(row.get("key", key)),
+        key=from_text(row["key"]) if "key" in row else key,
         value=from_text(row.get("value", "")),
         version=row.get("version", ""),
         type=row.get("type"),
@@ -148,12 +150,16 @@ def from_row(row: dict[str, Any], key: bytes = b"") -> Entry:
     )
 
 
+def version_of(response: Response) -> str:
+    return response.headers["etag"].split('"')[1]
+
+
 def from_body(key: Data, response: Response) -> Entry:
     headers = response.headers
     return Entry(
         key=to_bytes(key),
         value=response.content,
-        version=headers["etag"].split('"')[1],
+        version=version_of(response),
         revision=int(headers.get("duet-revision", 0)) or None,
         expires=int(headers.get("duet-expires-ms", 0)) / 1000 or None,
     )

@@ -1,25 +1,44 @@
 """The numbers with which the writes of a client run at most once. Threads can share them."""
 
-import secrets
+import os
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 
-from ._forks import PerProcess
+from ._forks import Owner, PerProcess
 
 NO_POSITION = "0.0.0"
 """A node refuses a write with this position. The refusal tells the true position and the cluster's time."""
 
 
-class _Numbers:
+class Numbers:
     """A series of write numbers under one idempotency key."""
 
     def __init__(self) -> None:
-        self.key = secrets.token_hex(16)
-        self.last = 0
-        self.open: set[int] = set()
-        self.lock = threading.Lock()
+        self._key = os.urandom(16).hex()
+        self._last = 0
+        self._open: dict[int, None] = {}
+        """The writes that have not ended, in ascending order."""
+        self._lock = threading.Lock()
+        self._owner = Owner()
+
+    def begin(self) -> int:
+        """Returns the number of a new write."""
+        with self._lock:
+            self._last += 1
+            self._open[self._last] = None
+            return self._last
+
+    def end(self, number: int) -> None:
+        # A forked child gets here when it drops a request of its parent.
+        if self._owner.is_this_process:
+            with self._lock:
+                del self._open[number]
+
+    def headers(self, number: int, position: str) -> dict[str, str]:
+        """Returns the headers with which a write runs at most once."""
+        with self._lock:
+            oldest = next(iter(self._open))
+        return {"idempotency-key": self._key, "duet-attempt": f"{number} {oldest} {position}"}
 
 
 @dataclass(eq=False)
@@ -38,7 +57,7 @@ class Writes:
         """The position for the next write, or `None` if the namespace is eventual."""
         self.outbox: Outbox | None = None
         """The place where writes of this client may still wait."""
-        self._numbers = PerProcess(_Numbers)
+        self.numbers = PerProcess(Numbers)
 
     def submitted(self, answering: Outbox, is_deferred: bool, before: Outbox | None) -> None:
         """Notes the answer to a write that may be deferred. `before` was the outbox when the write was sent."""
@@ -47,23 +66,3 @@ class Writes:
         elif before and before is self.outbox and before.node == answering.node and before.node_id == answering.node_id:
             # A node runs such a write at once only if no earlier write waits.
             self.outbox = None
-
-    @contextmanager
-    def number(self) -> Iterator[int]:
-        numbers = self._numbers.get()
-        with numbers.lock:
-            number = numbers.last = numbers.last + 1
-            numbers.open.add(number)
-        try:
-            yield number
-        finally:
-            # A forked child gets here when it drops a request of its parent.
-            if numbers is self._numbers.existing():
-                with numbers.lock:
-                    numbers.open.remove(number)
-
-    def headers(self, number: int, position: str) -> dict[str, str]:
-        """Returns the headers with which a write runs at most once."""
-        numbers = self._numbers.get()
-        with numbers.lock:
-            return {"idempotency-key": numbers.key, "duet-attempt": f"{number} {min(numbers.open)} {position}"}
