@@ -4,12 +4,16 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:net";
 import { describe, test } from "node:test";
+import { setTimeout as pause } from "node:timers/promises";
 
 import { Client } from "../../client/javascript/src/index.js";
 import { clusterTime, eventual, eventually, mock } from "./mock.mjs";
 
 /** Only the limits of single calls end the waits of such a client. */
 const PATIENT = { timeout: Infinity };
+
+/** A little more than the time in which a call looks for a node with a quorum. */
+const QUORUM_PATIENCE = 1550;
 
 const limitOf = (request) => Number(request.headers["duet-before-ms"]);
 
@@ -27,6 +31,35 @@ test("a path may have spaces and other scripts", async (t) => {
   const node = await mock(t, (request) => request.answer({}));
   await new Client(node.url, PATIENT).request("GET", "/v1/users/é b");
   assert.equal(node.requests[0].path, "/v1/users/%C3%A9%20b");
+});
+
+test("a client from the environment uses the option fetch", async (t) => {
+  const node = await mock(t, (request) => request.answer("v"));
+  t.mock.property(process, "env", { DUET_URLS: node.url });
+  const counted = t.mock.fn(fetch);
+
+  await Client.fromEnv({ ...PATIENT, fetch: counted }).namespace("shop").get("k");
+  assert.equal(counted.mock.callCount(), 1);
+});
+
+describe("a node without a quorum", { concurrency: true }, () => {
+  test("gets one attempt of a call that has waited for a slot", async (t) => {
+    const node = await mock(t, async (request, count) => {
+      if (count <= 64) await pause(QUORUM_PATIENCE);
+      request.refuse("no_quorum");
+    });
+    const stock = new Client(node.url, PATIENT).namespace("stock");
+
+    await Promise.all(Array.from({ length: 100 }, () => assert.rejects(stock.put("k", "v"), { code: "no_quorum" })));
+    assert.equal(node.requests.length, 100);
+  });
+
+  test("does not keep a first write from the next address", async (t) => {
+    // The first refusal concerns only the position of a new client.
+    const cutOff = await mock(t, eventual((request) => pause(QUORUM_PATIENCE).then(() => request.refuse("no_quorum"))));
+    const connected = await mock(t, (request) => request.answer());
+    await new Client([cutOff.url, connected.url], PATIENT).namespace("stock").put("k", "v");
+  });
 });
 
 describe("waits", () => {

@@ -21,6 +21,8 @@ from mock_node import PATIENCE, Awaited, ClientTest, Exchange, MockNode, also_wi
 
 SHORT = 0.3
 """A timeout that a test waits for."""
+QUORUM_PATIENCE = 1.5
+"""The time in which a call looks for a node with a quorum."""
 TRUST = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 """A context without authorities, because loading them is slow."""
 
@@ -221,6 +223,25 @@ class Timeouts(MockTest):
             self.in_thread(client.namespace("other").get, "k").result(PATIENCE / 2)
             self.fails("timed_out", stuck.tuned(timeout=SHORT).put, "k", "v")
             self.assertIn("/other/", self.last.route)
+
+    def test_a_call_without_a_quorum_leaves_the_queue(self):
+        self.node.usual = lambda it: it.hang() if it.query["key"] == "held" else it.refuse("no_quorum")
+        data = self.connect(timeout=10 * PATIENCE, limits=httpx.Limits(max_connections=1)).namespace("data")
+        refused = self.in_thread(data.put, "k", "v")
+        until(lambda: self.node.requests)
+
+        # This call takes the only slot between two attempts of the put.
+        self.in_thread(data.get, "held")
+        self.assertEqual(refused.exception(PATIENCE).code, "no_quorum")
+
+    def test_a_first_write_asks_each_address_for_a_quorum(self):
+        def refuse_slowly(exchange):
+            time.sleep(QUORUM_PATIENCE)
+            exchange.refuse("no_quorum")
+
+        # The first node answers twice, because it refuses the position of a new client.
+        self.node.usual = refuse_slowly
+        self.connect([self.node.url, self.enterContext(MockNode()).url]).namespace("data").put("k", "v")
 
     def test_a_namespace_changes_the_node_only_for_itself(self):
         second = self.enterContext(MockNode())

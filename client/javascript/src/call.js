@@ -30,6 +30,10 @@ export class Call {
   #timeout;
   #deadline;
   #stampWindow;
+  /** The end of the search for a quorum. It includes the wait for a slot, so that refused calls do not fail in waves. */
+  #searchEnds = performance.now() + QUORUM_PATIENCE;
+  /** The attempts after which the call has turned to the next address. */
+  #failures = 0;
   /** The number of a numbered write, or 0. */
   #number = 0;
   /** @type {string | null} The position of a numbered write. An eventual namespace has none. */
@@ -91,7 +95,6 @@ export class Call {
 
   async #retry() {
     const { addresses } = this.#transport;
-    const began = performance.now();
     for (let round = 0; ; round++) {
       const { answer, error } = await this.#attempt();
       if (!error) return this.#succeed(answer);
@@ -99,7 +102,7 @@ export class Call {
       this.#learnFrom(error, answer);
       const retryAfter = answer?.status === 429 ? 1000 * Number(answer.headers.get("retry-after")) : 0;
       const delay = retryAfter || (round < addresses.urls.length ? 0 : backoff(round));
-      const hasAskedAll = round + 1 >= addresses.urls.length && performance.now() + delay > began + QUORUM_PATIENCE;
+      const hasAskedAll = this.#failures >= addresses.urls.length && performance.now() + delay > this.#searchEnds;
       const isCutOff = hasAskedAll && this.#refusal?.error.code === "no_quorum" && !this.#mayHaveRun;
       if (isCutOff || !this.#mayRetry(error) || delay >= this.#timeLeft) throw this.#fail(error);
 
@@ -293,6 +296,7 @@ export class Call {
       this.#refusal = { node: this.#node, error };
     }
     if (isPassing(error)) this.#route?.avoidNode();
+    this.#failures++;
     this.#nextNode = this.#transport.addresses.after(this.#node);
   }
 

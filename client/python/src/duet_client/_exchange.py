@@ -81,6 +81,8 @@ class Call:
         self._deadline = deadline or time.monotonic() + self._timeout
         # A later attempt could hardly succeed, but could leave the outcome of a write unknown.
         self._last_start = self._deadline - min(self._timeout / 10, 0.5)
+        self._queues_until = self._last_start
+        """The time until which the next attempt may wait behind other calls."""
         self._patience = min(self._timeout / 3, 60)
         self._node = self._route.first()
         self._failures = 0
@@ -91,7 +93,7 @@ class Call:
         """Returns a successful response, or raises the error for the caller."""
         reported: DuetError | None = None
         rounds = 0
-        began = time.monotonic()
+        search_ends = time.monotonic() + _QUORUM_PATIENCE
         while True:
             attempt_began = time.monotonic()
             try:
@@ -115,14 +117,17 @@ class Call:
             self._may_have_run |= error.kind == "unknown" and self._request.repeat != "always"
 
             delay = self._delay(attempt.response, rounds)
-            has_asked_all = rounds + 1 >= len(self._nodes.addresses) and time.monotonic() + delay > began + _QUORUM_PATIENCE
-            is_cut_off = has_asked_all and reported is not None and reported.code == "no_quorum" and not self._may_have_run
+            has_asked_all = self._failures + (not attempt.is_corrected) >= len(self._nodes.addresses)
+            lacks_quorum = has_asked_all and reported is not None and reported.code == "no_quorum" and not self._may_have_run
+            is_cut_off = lacks_quorum and time.monotonic() + delay > search_ends
             if is_cut_off or not (error.is_passing and self._may_repeat(error) and self._has_time(attempt, delay)):
                 self._give_up(error)
                 raise self._final(reported or error)
 
             if not attempt.is_corrected:
                 self._change_node()
+            # With hundreds of refused calls, the queue would keep each of them long after its search has ended.
+            self._queues_until = min(search_ends, self._last_start) if lacks_quorum else self._last_start
             rounds += 1
             yield pause(delay)
 

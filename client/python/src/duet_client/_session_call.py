@@ -59,7 +59,7 @@ class SessionCall(Call):
         granted = slots.claim()
         try:
             if not granted.is_set:
-                yield Wait(granted, self._last_start)
+                yield Wait(granted, self._queues_until)
             if not granted.is_set:
                 raise timed_out("too many other requests for this namespace are under way")
 
