@@ -114,6 +114,20 @@ test("a mirror shows only whole states", async (t) => {
   assert.deepEqual(mirror.keys(), ["new"]);
 });
 
+test("a lock that is released at once costs no watch", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  const paths = [];
+  const answer = async (url) => {
+    paths.push(new URL(url).pathname.split("/")[4]);
+    return Response.json({ id: "1f", token: "7", key: "job/1f", version: "1" });
+  };
+  const lock = await flagsAt(await mock(t, () => {}), { fetch: answer }).lock("job", { ttl: HOUR });
+
+  await new Promise(setImmediate);
+  await lock.release();
+  assert.deepEqual(paths, ["leases", "locks", "leases"]);
+});
+
 describe("a lock", { concurrency: true }, () => {
   /** Returns a lock, and its place in the queue. */
   async function lockWith(t, handleWatch) {

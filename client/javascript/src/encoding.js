@@ -73,15 +73,26 @@ export class Entry {
  */
 export const documentOf = ({ body }) => (body.length ? JSON.parse(text(body)) : null);
 
+/** @param {{ headers: Pick<Headers, "get"> }} answer */
+export const versionOf = ({ headers }) => headers.get("etag")?.split('"')[1] ?? "";
+
 /**
  * Reads an answer whose body is the value.
  * @param {Data} key
  * @param {{ headers: Pick<Headers, "get">, body: Uint8Array }} answer
  */
-export function entryOf(key, { headers, body }) {
-  const [etag, revision, lease] = ["etag", "duet-revision", "duet-lease"].map((name) => headers.get(name) ?? undefined);
-  const [writes, written_ms, expires_ms] = ["writes", "written-ms", "expires-ms"].map((name) => Number(headers.get(`duet-${name}`)) || undefined);
-  return new Entry({ key, value: body, version: etag?.split('"')[1], revision, lease, writes, written_ms, expires_ms });
+export function entryOf(key, answer) {
+  const { headers } = answer;
+  return new Entry({
+    key,
+    value: answer.body,
+    version: versionOf(answer),
+    revision: headers.get("duet-revision") ?? undefined,
+    lease: headers.get("duet-lease") ?? undefined,
+    writes: Number(headers.get("duet-writes")) || undefined,
+    written_ms: Number(headers.get("duet-written-ms")) || undefined,
+    expires_ms: Number(headers.get("duet-expires-ms")) || undefined,
+  });
 }
 
 /** @typedef {{ entry: Entry, deleted: boolean, truncated: boolean, node: number }} ConflictWrite */
@@ -134,7 +145,8 @@ export function encodeQuery(query) {
   /** @param {Data} value */
   const encode = (value) => (typeof value === "string" && UNESCAPED.test(value) ? value : Array.from(bytes(value), escape).join(""));
   const pairs = [];
-  for (const [name, value] of Object.entries(query)) {
+  for (const name in query) {
+    const value = query[name];
     if (value !== undefined && value !== null) pairs.push(`${name}=${encode(typeof value === "object" ? value : String(value))}`);
   }
   return pairs.join("&");

@@ -24,6 +24,8 @@ import { pause, until } from "./waiting.js";
 
 /** The longest wait of one request. */
 const POLL = 10_000;
+/** A lock that is released within this time costs no watch. */
+const BRIEF = 20;
 /** The time between two reads of a place that has no watch. */
 const READ_PAUSE = 1000;
 /** The time for which an aborted call waits until it has left the queue. */
@@ -107,6 +109,8 @@ export class Lock {
 
   /** Abandons the lease as soon as the place has changed. */
   async #watchPlace() {
+    await pause(BRIEF, this.signal);
+
     const query = { key: this.key, present: true };
     const changes = new Changes(this.#transport, { method: "GET", path: `${this.#path}/watch`, query, signal: this.signal });
     let isPresent = false;

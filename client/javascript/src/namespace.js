@@ -1,6 +1,6 @@
 import * as check from "./arguments.js";
 import { Deferred, batchResult, deferredWriteOf } from "./batch.js";
-import { conflictOf, data, documentOf, encodeValue, entryOf, text, toByteString } from "./encoding.js";
+import { conflictOf, data, documentOf, encodeValue, entryOf, text, toByteString, versionOf } from "./encoding.js";
 import { DuetError, ignoring, isPassing, timedOut } from "./error.js";
 import { Lease } from "./lease.js";
 import { Lock } from "./lock.js";
@@ -139,7 +139,7 @@ export class Namespace {
    */
   async put(key, value, options = {}) {
     const answer = await this.#requests.write("PUT", "keys/", keyed(key, options, PUT), { body: check.value(value) });
-    return entryOf(key, answer).version;
+    return versionOf(answer);
   }
 
   /**
@@ -604,7 +604,7 @@ export class Namespace {
    */
   async putBack({ key, id }, options = {}) {
     const args = { ...keyed(key, options, { ...CALL, ...PRECONDITIONS }), conflict: check.string(id, "the conflict's id") };
-    return entryOf(key, await this.#requests.write("POST", "conflicts/", args, { repeat: "never", tellsMode: false })).version;
+    return versionOf(await this.#requests.write("POST", "conflicts/", args, { repeat: "never", tellsMode: false }));
   }
 
   /**

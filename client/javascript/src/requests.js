@@ -38,7 +38,7 @@ export class Requests {
    * @param {Partial<Request>} more
    */
   send(method, route, args, more = {}) {
-    return this.transport.send({ ...this.#request(method, route, args), ...more });
+    return this.transport.send(Object.assign(this.#request(method, route, args), more));
   }
 
   /**
@@ -116,11 +116,13 @@ export class Requests {
    */
   #request(method, route, args) {
     refuseContradictions(args);
-    const { timeout, deadline, signal, ifVersion, ifAbsent, ...parameters } = args;
+    const { timeout, deadline, signal, ifVersion, ifAbsent, ...query } = args;
+    for (const name in query) if (query[name] === false) query[name] = undefined;
+
     return {
       method,
       path: `${this.session.path}/${route}`,
-      query: Object.fromEntries(Object.entries(parameters).filter(([, value]) => value !== false)),
+      query,
       headers: { "if-match": ifVersion && `"${ifVersion}"`, "if-none-match": ifAbsent && "*" },
       session: this.session,
       timeout,

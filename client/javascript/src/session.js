@@ -84,6 +84,7 @@ export class Session {
 
   /** The tokens for the next request. */
   get tokens() {
+    if (this.#watches.size === 0) return [...this.#answers];
     return [...new Set([...this.#answers, ...this.#watches.values()])];
   }
 
@@ -135,7 +136,9 @@ export class Session {
    * @param {string | null} [text]
    */
   answered(covered, text) {
-    if (!text) return;
+    // Most answers bring nothing new: all of a strong namespace, and those of repeated reads.
+    if (!text || (covered.length === 1 && covered[0] === text && this.#answers.has(text))) return;
+
     for (const token of covered) this.#answers.delete(token);
     for (const [watch, token] of this.#watches) if (covered.includes(token)) this.#watches.delete(watch);
     for (const token of tokensOf(text)) if (!AFTER.test(token)) this.#answers.add(token);

@@ -58,12 +58,16 @@ export declare class Entry {
 export declare const documentOf: ({ body }: {
     body: Uint8Array;
 }) => any;
+/** @param {{ headers: Pick<Headers, "get"> }} answer */
+export declare const versionOf: ({ headers }: {
+    headers: Pick<Headers, "get">;
+}) => string;
 /**
  * Reads an answer whose body is the value.
  * @param {Data} key
  * @param {{ headers: Pick<Headers, "get">, body: Uint8Array }} answer
  */
-export declare function entryOf(key: Data, { headers, body }: {
+export declare function entryOf(key: Data, answer: {
     headers: Pick<Headers, "get">;
     body: Uint8Array;
 }): Entry;
