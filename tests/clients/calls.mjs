@@ -27,6 +27,18 @@ test("gets that begin together share a request", async (t) => {
   assert.deepEqual([entries.map(({ text }) => text), node.requests.length], [keys, 1]);
 });
 
+test("an empty key is refused among other gets, too", async (t) => {
+  // In a batch, a node takes the empty key for an absent one.
+  const node = await mock(t, (request) =>
+    request.body ? request.answer({ results: JSON.parse(request.body).then.map(() => ({})) }) : request.refuse("invalid_request", "caller"),
+  );
+  const stock = new Client(node.url, PATIENT).namespace("stock");
+
+  const others = Promise.all(["a", "b", "c", "d"].map((key) => stock.get(key)));
+  await assert.rejects(stock.get(""), { code: "invalid_request" });
+  assert.deepEqual(await others, [null, null, null, null]);
+});
+
 test("a path may have spaces and other scripts", async (t) => {
   const node = await mock(t, (request) => request.answer({}));
   await new Client(node.url, PATIENT).request("GET", "/v1/users/é b");

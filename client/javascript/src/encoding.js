@@ -1,5 +1,7 @@
 // Keys and values in URLs, JSON and headers.
 
+/// <reference lib="esnext.typedarrays" />
+
 /** @typedef {string | Uint8Array} Data A key or a value. A string stands for its UTF-8. */
 /** @typedef {string | { base64: string }} Text */
 /** @typedef {Record<string, Data | number | bigint | boolean | null | undefined>} Query */
@@ -24,6 +26,11 @@ const ENCODER = new TextEncoder();
 const DECODER = new TextDecoder("utf-8", { ignoreBOM: true });
 /** The characters that a query has as they are. */
 const UNESCAPED = /^[\w./~-]*$/;
+/** The form of each byte in a query. */
+const IN_QUERY = Array.from({ length: 256 }, (_, byte) => {
+  const character = String.fromCharCode(byte);
+  return UNESCAPED.test(character) ? character : `%${byte.toString(16).padStart(2, "0")}`;
+});
 
 /** A plain key, a counter, a member of a set, a field of a map, or a folder of a list. */
 export class Entry {
@@ -129,27 +136,26 @@ export function toByteString(value) {
   return Array.from(bytes(value), (byte) => String.fromCharCode(byte)).join("");
 }
 
-/** @type {(value: string) => Uint8Array} */
-export const fromByteString = (value) => Uint8Array.from(value, (character) => character.charCodeAt(0));
-
 /** @type {(value: Text | Data) => Data} */
-export const data = (value) => (typeof value === "object" && "base64" in value ? fromByteString(atob(value.base64)) : value);
+export const data = (value) => (typeof value === "object" && "base64" in value ? Uint8Array.fromBase64(value.base64) : value);
 
 /** @type {(time: number | string | undefined) => string | undefined} */
 export const span = (time) => (typeof time === "number" ? `${Math.ceil(time)}ms` : time);
 
 /** @param {Query} query */
 export function encodeQuery(query) {
-  /** @param {number} byte */
-  const escape = (byte) => (UNESCAPED.test(String.fromCharCode(byte)) ? String.fromCharCode(byte) : `%${byte.toString(16).padStart(2, "0")}`);
-  /** @param {Data} value */
-  const encode = (value) => (typeof value === "string" && UNESCAPED.test(value) ? value : Array.from(bytes(value), escape).join(""));
   const pairs = [];
   for (const name in query) {
     const value = query[name];
-    if (value !== undefined && value !== null) pairs.push(`${name}=${encode(typeof value === "object" ? value : String(value))}`);
+    if (value !== undefined && value !== null) pairs.push(`${name}=${escaped(typeof value === "object" ? value : String(value))}`);
   }
   return pairs.join("&");
+}
+
+/** @param {Data} value */
+function escaped(value) {
+  if (typeof value === "string" && UNESCAPED.test(value)) return value;
+  return bytes(value).reduce((done, byte) => done + IN_QUERY[byte], "");
 }
 
 /** @param {unknown} document */
@@ -157,7 +163,7 @@ export function encodeJson(document) {
   return JSON.stringify(document, function (name, value) {
     // `value` is already the result of `toJSON`, which a Buffer has.
     const original = this[name];
-    if (original instanceof Uint8Array) return { base64: btoa(toByteString(original)) };
+    if (original instanceof Uint8Array) return { base64: original.toBase64() };
     if (typeof value === "bigint") return String(value);
     return name === "ttl" ? span(value) : refuseLoss(value);
   });

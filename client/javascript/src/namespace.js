@@ -104,7 +104,9 @@ export class Namespace {
    */
   async get(key, options = {}) {
     const { known, ...args } = keyed(key, options, { ...READ, known: checkEntry });
-    if (Object.values(options).every((option) => option === undefined)) return this.#gets.get(args.key);
+    // A node refuses the get of an empty key, but in a batch it would find the key absent.
+    const mayShare = args.key.length > 0 && Object.values(options).every((option) => option === undefined);
+    if (mayShare) return this.#gets.get(args.key);
 
     // All keys of a transaction have the same version.
     if (!known || toByteString(known.key) !== toByteString(args.key)) return this.#entry("keys/", args);

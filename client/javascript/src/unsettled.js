@@ -3,7 +3,7 @@
 // Such a write may still be on its way, and yet the session's next write of the key must win. So each write has a limit: a time
 // before which the node must stamp it. The next write waits for that time, and gets a later stamp.
 
-import { toByteString } from "./encoding.js";
+import { bytes, toByteString } from "./encoding.js";
 
 /** @import { ClusterClock } from "./clock.js" */
 /** @import { Data } from "./encoding.js" */
@@ -35,7 +35,7 @@ const NAMED_BYTES = 64;
 export function unansweredTokens({ puts = [], additions = [] }, limit, namespace) {
   return Object.entries({ put: puts, add: additions }).flatMap(([kind, keys]) =>
     (keys.length <= NAMED_KEYS ? keys : [""]).map((key) => {
-      const name = btoa(toByteString(key).slice(0, NAMED_BYTES)).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
+      const name = bytes(key).subarray(0, NAMED_BYTES).toBase64({ alphabet: "base64url", omitPadding: true });
       return `${kind}.${limit}.${name}.${namespace}`;
     }),
   );

@@ -106,8 +106,6 @@ export declare const text: (value: Uint8Array) => string;
  * @param {Data} value
  */
 export declare function toByteString(value: Data): string;
-/** @type {(value: string) => Uint8Array} */
-export declare const fromByteString: (value: string) => Uint8Array;
 /** @type {(value: Text | Data) => Data} */
 export declare const data: (value: Text | Data) => Data;
 /** @type {(time: number | string | undefined) => string | undefined} */
