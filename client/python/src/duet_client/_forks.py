@@ -63,9 +63,6 @@ class PerProcess[T]:
         # If two threads create a value at once, both use the first. A mutex here could be inherited while it is held.
         return self._values.setdefault(process, self._create()) if value is None else value
 
-    def existing(self) -> T | None:
-        return self._values.get((os.getpid(), _generation))
-
 
 def protect(holder: object) -> None:
     """Keeps a child from finalizing an object that holds connections.
