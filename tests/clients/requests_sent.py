@@ -475,6 +475,26 @@ class Connections(MockTest):
         self.last.connection.shutdown(socket.SHUT_RDWR)
         self.data.put("k", "3")
 
+    def test_failures_replace_a_connection_as_long_as_that_can_help(self):
+        def connections_for_failures(count):
+            self.node.script = [lambda it: it.answer({"code": "corrupt", "class": "fatal", "detail": ""}, 500)] * count
+            for _ in range(count):
+                self.fails("corrupt", self.data.get, "k")
+            return len({request.connection for request in self.node.requests[-count:]})
+
+        # Behind a balancer, each new connection can lead to a better node. After 16 failures, the client stops trying.
+        self.enterContext(mock.patch("duet_client._pools._PROBE_PAUSE", math.inf))
+        self.assertEqual(connections_for_failures(30), 17)
+
+        # A success shows that a better node exists.
+        self.data.get("k")
+        self.assertEqual(connections_for_failures(3), 3)
+
+        # After each pause, the client tries again.
+        connections_for_failures(30)
+        self.enterContext(mock.patch("duet_client._pools._PROBE_PAUSE", 0))
+        self.assertEqual(connections_for_failures(3), 3)
+
     def test_answers_of_all_shapes(self):
         head = b'HTTP/1.1 200 OK\r\nETag: "1"\r\n'
         large = os.urandom(3_000_000)

@@ -10,7 +10,7 @@ from ._asyncio_connections import Connection
 from ._effects import Await, Effect, Operation, Receive, Send, Signal, Spawn, Stopped, Wait, time_until
 from ._forks import Owner, PerProcess, protect
 from ._messages import Address, Response, Unanswered
-from ._pools import Pool, Pools, is_reusable
+from ._pools import Pool, Pools
 
 _tasks: PerProcess[dict[asyncio.Task[None], Signal]] = PerProcess(dict)
 """The tasks in the background, with their signals to stop. An event loop keeps only weak references."""
@@ -90,7 +90,7 @@ class Runner:
         response = self._response
         self._borrowed = self._response = None
         await connection.finish()
-        if not pool.keep(address, connection, is_reusable(response)):
+        if not pool.keep(address, connection, response):
             await connection.close()
 
     def _check(self) -> None:

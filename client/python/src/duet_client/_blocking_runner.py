@@ -10,7 +10,7 @@ from ._blocking_connections import Connection
 from ._effects import Await, Effect, Operation, Receive, Send, Signal, Spawn, Stopped, Wait, time_until
 from ._forks import Owner, protect
 from ._messages import Address, Response, Unanswered
-from ._pools import Pool, Pools, is_reusable
+from ._pools import Pool, Pools
 from ._sockets import wait_for_any
 
 
@@ -60,7 +60,7 @@ class Runner:
         connection.finish()
         # The signal may have shut the socket down.
         is_stopped = self._stop is not None and self._stop.is_set
-        if not pool.keep(address, connection, is_reusable(response) and not is_stopped):
+        if not pool.keep(address, connection, None if is_stopped else response):
             connection.close()
 
     def _check(self) -> None:

@@ -9,6 +9,7 @@ httpx takes most of the time of a request. So a connection is direct, unless it 
 import ipaddress
 import ssl
 import threading
+import time
 import urllib.request
 from collections import defaultdict
 from collections.abc import Callable
@@ -32,6 +33,10 @@ _FOR_TRANSPORT = ["verify", "cert", "http1", "http2", "limits", "proxy"]
 _FOR_CLIENT = ["auth", "default_encoding", "event_hooks", "follow_redirects", "max_redirects", "mounts", "transport", "trust_env"]
 _FOR_DIRECT = {"verify", "cert", "limits", "trust_env"}
 """The options that a direct connection obeys."""
+_HOPELESS = 16
+"""The failures in a row after which an address seems to lead to no better node."""
+_PROBE_PAUSE = 0.1
+"""The time between two new connections that look for a better node behind such an address."""
 
 
 @dataclass(frozen=True)
@@ -135,6 +140,7 @@ class Pool[Http]:
         self._most_idle = most_idle
         self._shares_transport = shares_transport
         self._idle: defaultdict[Address, list[Http]] = defaultdict(list)
+        self._failures: defaultdict[Address, _Failures] = defaultdict(_Failures)
         self._all: WeakSet[Http] = WeakSet()
         self._is_drained = False
         self._lock = threading.RLock()
@@ -149,9 +155,10 @@ class Pool[Http]:
             self._all.add(connection)
         return connection
 
-    def keep(self, address: Address, connection: Http, is_reusable: bool) -> bool:
-        """Takes a connection back. If the result is false, the caller must close the connection."""
+    def keep(self, address: Address, connection: Http, response: Response | None) -> bool:
+        """Takes a connection back after its response. If the result is false, the caller must close the connection."""
         with self._lock:
+            is_reusable = response is not None and not self._failures[address].replaces_connection(response)
             idle = self._idle[address]
             has_room = self._most_idle is None or len(idle) < self._most_idle
             # Closing one connection would close a shared transport for all.
@@ -166,9 +173,29 @@ class Pool[Http]:
             return list(self._all)
 
 
-def is_reusable(response: Response | None) -> bool:
-    """Returns whether to keep a connection. Behind a balancer for TCP, only a new connection can leave a failing node."""
-    return response is not None and response.status < 500
+class _Failures:
+    """The failures in a row at one address.
+
+    Behind a balancer for TCP, only a new connection can leave a failing node. But if all connections fail, as at a node that is
+    cut off, hundreds of calls would burden that node with a handshake for each attempt.
+    """
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._last_replaced = 0.0
+
+    def replaces_connection(self, response: Response) -> bool:
+        """Notes a response. Returns whether a new connection should replace the one that has brought it."""
+        if response.status < 500:
+            self._count = 0
+            return False
+
+        self._count += 1
+        now = time.monotonic()
+        if self._count > _HOPELESS and now < self._last_replaced + _PROBE_PAUSE:
+            return False
+        self._last_replaced = now
+        return True
 
 
 def _is_loopback(host: str) -> bool:
