@@ -259,6 +259,7 @@ ARGUMENTS_builds = $(ASKED) --other $(OTHER)
 ARGUMENTS_figures = $(ONLY) $(SIZES)
 ARGUMENTS_floor = $(BENCH)
 ARGUMENTS_switch = $(BENCH) $(if $(SHORT),--short)
+ARGUMENTS_wide = $(ASKED) $(if $(SEED),--seed $(SEED))
 
 bench: bench-build ## measures one benchmark of specs/testing.md, or all of specs/performance.md as root: NAME=etcd BENCH=folder SHORT=1
 ifdef NAME

@@ -9,6 +9,7 @@ mod benchmarks;
 mod chart;
 mod comparison;
 mod endurance;
+mod wide;
 
 use std::path::PathBuf;
 
@@ -65,6 +66,9 @@ enum Benchmark {
     Shares(Options),
     /// Measure a quiet tenant and one that sends all it can, alone and together
     Tenants(Options),
+    /// Time all features through each interface, beside the best peer
+    #[command(mut_arg("records", |records| records.default_value("1000000").help(wide::RECORDS_HELP)))]
+    Wide(wide::Args),
     /// Measure the time that the messages and disk syncs of a request take by themselves
     Floor(floor::Args),
     /// Measure how long clients wait during a mode switch
@@ -107,6 +111,7 @@ fn main() -> Result<()> {
             Benchmark::Scale(options) => scale::run(options.resolved()).await,
             Benchmark::Shares(options) => comparison::shares(&options.resolved()).await,
             Benchmark::Tenants(options) => tenants::run(options.resolved()).await,
+            Benchmark::Wide(args) => wide::run(args).await,
             Benchmark::Switch { folder, short } => switch::run(folder, short).await,
             Benchmark::Figures(args) => figures::run(&args).await,
             Benchmark::Floor(_) | Benchmark::Endurance(_) => Ok(()),

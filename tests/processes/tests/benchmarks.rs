@@ -67,7 +67,7 @@ fn strong_namespaces_beside_etcd() -> Result<()> {
 #[test]
 #[ignore = "make test-all: takes long"]
 fn the_api_of_etcd_beside_etcd() -> Result<()> {
-    complete(&measured("etcd-api")?, 5, 8)
+    complete(&measured("etcd-api")?, 7, 12)
 }
 
 #[test]
@@ -110,6 +110,18 @@ fn beside_etcd_over_slow_links() -> Result<()> {
 #[ignore = "make test-all: takes long"]
 fn many_records_and_namespaces_beside_few() -> Result<()> {
     complete(&measured("scale")?, 6, 12)
+}
+
+#[test]
+#[ignore = "make test-all: takes long"]
+fn a_queue_through_each_interface() -> Result<()> {
+    let document = measured_with("wide", &["--only", "queue", "--records", "500"])?;
+    let rows = document["rows"].as_array().context("a list of rows")?;
+    ensure!(rows.len() == 9, "five rows beside etcd, and four after deletes: {document:#}");
+
+    let ratios: Vec<f64> = rows.iter().filter_map(|row| row["ratio"]["median"].as_f64()).collect();
+    ensure!(ratios.len() == rows.len() && ratios.is_sorted(), "the worst ratio must come first: {document:#}");
+    Ok(())
 }
 
 #[test]

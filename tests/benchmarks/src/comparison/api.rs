@@ -110,13 +110,25 @@ impl Connection {
     ) -> Result<Streaming<WatchResponse>> {
         let [key, range_end] = range.map(Bytes::copy_from_slice);
         let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
+        self.create_watch(create, token, end).await
+    }
+
+    /// Does the same with any options of the watch.
+    pub(crate) async fn create_watch(
+        &self,
+        create: WatchCreateRequest,
+        token: Option<&str>,
+        end: impl Future<Output: Send> + Send + 'static,
+    ) -> Result<Streaming<WatchResponse>> {
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // The stream of requests stays open, as that of a client that may still create other watches.
         let mut request = Request::new(stream::iter([create]).chain(stream::pending()).take_until(end));
         if let Some(token) = token {
             request.metadata_mut().insert("token", AsciiMetadataValue::try_from(token)?);
         }
-        let mut answers = WatchClient::new(self.channel()).watch(request).await?.into_inner();
+        // etcd sends up to 1,000 revisions of a history in one message.
+        let mut client = WatchClient::new(self.channel()).max_decoding_message_size(usize::MAX);
+        let mut answers = client.watch(request).await?.into_inner();
         let first = answers.message().await?.context("the stream of a watch has ended")?;
         ensure!(first.created && !first.canceled, "a watch was refused: {first:?}");
         Ok(answers)
@@ -168,7 +180,7 @@ impl Target for Objects {
     async fn scan(&self, _from: Bytes, entries: u32) -> Result<u64, Failure> {
         let mut request = RangeRequest {
             key: LISTED.into(),
-            range_end: end(LISTED),
+            range_end: prefix_end(LISTED),
             limit: entries.into(),
             ..RangeRequest::default()
         };
@@ -220,7 +232,7 @@ impl Watched {
         for connection in connections.iter().cycle().take(watchers) {
             // With an open stream of requests, the watch would still get the writes of later rounds.
             let (open, closed) = oneshot::channel::<()>();
-            let mut answers = connection.watch_until([WATCHED, &end(WATCHED)], None, closed).await?;
+            let mut answers = connection.watch_until([WATCHED, &prefix_end(WATCHED)], None, closed).await?;
             let arrivals = arrivals.clone();
             tasks.spawn(async move {
                 let _open = open;
@@ -284,7 +296,7 @@ fn prefixed(prefix: &[u8], rest: &[u8]) -> Bytes {
 }
 
 /// Returns the end of the range of keys with this prefix, whose last byte is not the largest.
-fn end(prefix: &[u8]) -> Bytes {
+pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     if let Some(last) = end.last_mut() {
         *last += 1;

@@ -2,9 +2,9 @@
 
 use anyhow::{Context, Result};
 use duet_client::{Admin, Builder, Client, NewNamespace, Retention, Role};
-use duet_kit::{Cluster, Host, Layout, PATIENCE, Port, binary};
+use duet_kit::{Cluster, Host, Layout, PATIENCE, Port, binary, leader};
 use duet_proto::ClusterName;
-use std::path::PathBuf;
+use std::{path::PathBuf, process::Command};
 
 use duet_bench::Duet;
 
@@ -81,7 +81,22 @@ impl Nodes {
     /// # Errors
     /// If there is no client.
     pub(crate) fn admin(&self) -> Result<Admin> {
-        Ok(self.clients.first().context("there is no client")?.admin().timeout(PATIENCE))
+        Ok(self.client()?.admin().timeout(PATIENCE))
+    }
+
+    /// Returns the first client.
+    pub(crate) fn client(&self) -> Result<&Client> {
+        self.clients.first().context("there is no client")
+    }
+
+    /// Returns the command `duet` as an administrator of these nodes, without arguments.
+    pub(crate) fn command(&self) -> Result<Command> {
+        self.cluster.duet(None, &[])
+    }
+
+    /// Returns the node that leads a strong namespace, as an index into [`Nodes::urls`].
+    pub(crate) async fn leader(&self, namespace: &str) -> Result<usize> {
+        Ok(leader(self.client()?, namespace).await? as usize - 1)
     }
 
     /// Starts nodes on some hosts. `ports` are those that their settings name.
@@ -131,7 +146,7 @@ impl Nodes {
 
     /// Returns the sum of the terms of all namespaces. It rises with each election.
     pub(crate) async fn terms(&self) -> Result<u64> {
-        let status = self.clients.first().context("there is no client")?.status().await?;
+        let status = self.client()?.status().await?;
         let of_node = |status: duet_client::NodeStatus| status.namespaces.iter().map(|replica| replica.term).sum();
         status.nodes.into_iter().flat_map(|node| node.status).map(of_node).max().context("no node answers")
     }

@@ -78,6 +78,11 @@ impl Etcd {
         Connection::open_all(std::slice::from_ref(&self.leader), number).await
     }
 
+    /// Returns the URL of the leader.
+    pub(crate) fn leader(&self) -> &str {
+        &self.leader
+    }
+
     /// Returns the term, which rises with each election.
     pub(crate) async fn term(&self) -> Result<u64> {
         Ok(status(&self.leader).await?.raft_term)

@@ -94,12 +94,12 @@ pub(crate) struct Figure {
 
 /// The ratios of all rounds.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Ratio {
+pub(crate) struct Ratio {
     ours: f64,
     theirs: f64,
-    median: f64,
-    least: f64,
-    most: f64,
+    pub(crate) median: f64,
+    pub(crate) least: f64,
+    pub(crate) most: f64,
 }
 
 impl Figure {
@@ -134,7 +134,7 @@ impl Figure {
 
 impl Ratio {
     /// `None` without a successful measurement.
-    fn new(ours: &[f64], theirs: &[f64]) -> Option<Ratio> {
+    pub(crate) fn new(ours: &[f64], theirs: &[f64]) -> Option<Ratio> {
         let mut ratios: Vec<f64> = ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs).collect();
         ratios.retain(|ratio| ratio.is_finite());
         ratios.sort_by(f64::total_cmp);
@@ -157,9 +157,7 @@ pub(crate) fn median(values: &[f64]) -> Option<f64> {
 
 /// A table of the figures.
 pub(super) fn table(samples: &Samples, figures: &[Figure]) -> String {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING);
-    table.set_header(["load", "of", "ours", "theirs", "ratio (min to max)", "target", "reached"]);
+    let mut rows = Vec::new();
     for figure in figures {
         let head = [figure.case.to_owned(), figure.of.name().to_owned()];
         let cells = match figure.ratio(samples) {
@@ -173,8 +171,17 @@ pub(super) fn table(samples: &Samples, figures: &[Figure]) -> String {
         let reached = figure.ratio(samples).map_or("-", |r| if figure.is_reached(r) { "yes" } else { "NO" });
         let [load, of] = head;
         let [ours, theirs, ratio] = cells;
-        table.add_row([load, of, ours, theirs, ratio, figure.bound.to_string(), reached.into()]);
+        rows.push([load, of, ours, theirs, ratio, figure.bound.to_string(), reached.into()]);
     }
+    plain_table(["load", "of", "ours", "theirs", "ratio (min to max)", "target", "reached"], rows)
+}
+
+/// Returns rows in aligned columns, without borders.
+pub(crate) fn plain_table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    table.set_header(header);
+    table.add_rows(rows);
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }

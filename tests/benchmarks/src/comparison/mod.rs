@@ -30,15 +30,15 @@ use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-pub(crate) use api::{Connection, Objects, Watched, counted};
+pub(crate) use api::{Connection, Objects, Watched, counted, prefix_end};
 pub(crate) use clusters::Nodes;
 pub(crate) use etcd::Etcd;
-pub(crate) use figures::{Bound, Figure, Of, median, thousands};
+pub(crate) use figures::{Bound, Figure, Of, Ratio, median, plain_table, thousands};
 pub(crate) use http::Http;
 pub(crate) use idle::idle;
 pub(crate) use kubernetes::ApiServer;
 pub(crate) use nats::{Bucket, BucketAddress, Nats};
-pub(crate) use redis::Redis;
+pub(crate) use redis::{Connection as RedisConnection, Redis};
 pub(crate) use shares::shares;
 pub(crate) use sites::{Distance, Sites};
 pub(crate) use typed::{Counters, LargeSet, SmallSets};
@@ -70,7 +70,7 @@ pub(crate) struct Options {
     /// Number of Duet connections that share the load; each is a session of its own
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(crate) connections: u32,
-    /// Only the loads of builds, distant, etcd-api, large, nats, redis, scale or tenants whose names contain this text
+    /// Only the loads of builds, distant, etcd-api, large, nats, redis, scale, tenants or wide whose names contain this text
     #[arg(long)]
     pub(crate) only: Option<String>,
     /// Run a quick check: one round of one second each, with few keys
@@ -185,7 +185,7 @@ impl System {
     pub(crate) async fn fill(&self, load: &Load) -> Result<()> {
         println!("{}: writing {} keys …", self.name, thousands(load.keys as f64));
         (self.fill)(load.clone()).await.with_context(|| format!("cannot write the records into {}", self.name))?;
-        sleep(Duration::from_secs((load.keys / SETTLED_KEYS).min(60))).await;
+        sleep(settling_time(load.keys)).await;
         Ok(())
     }
 }
@@ -296,8 +296,13 @@ impl Samples {
     }
 }
 
+/// Returns the time that a system gets for its compactions after it was filled with so many keys.
+pub(crate) fn settling_time(keys: u64) -> Duration {
+    Duration::from_secs((keys / SETTLED_KEYS).min(60))
+}
+
 /// Writes a result as JSON.
-fn write(options: &Options, name: &str, document: &Value) -> Result<()> {
+pub(crate) fn write(options: &Options, name: &str, document: &Value) -> Result<()> {
     fs::create_dir_all(&options.folder)?;
     let path = options.folder.join(format!("{name}.json"));
     fs::write(&path, serde_json::to_string_pretty(document)? + "\n")?;

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, fs, process::Command, sync::Arc, time::Duration};
 
-use anyhow::{Context, Result, ensure};
-use async_nats::{Client, ConnectOptions};
+use anyhow::{Context, Result, bail, ensure};
+use async_nats::{Client, ConnectOptions, HeaderMap, Subscriber};
 use bytes::Bytes;
 use duet_bench::{Failure, Target};
 use duet_kit::{Port, go_program};
@@ -16,6 +16,8 @@ use super::server::Server;
 
 /// The code of the error "no message found".
 const NOT_FOUND: u32 = 10037;
+/// The codes of the error "wrong last sequence". The second one says that another write of the key is under way.
+const CHANGED: [u32; 2] = [10071, 10164];
 /// The time limit of a request, as for the clients of Duet in a comparison.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Without a leader, a server may ignore a request to create a bucket. The request is repeated after this time.
@@ -132,6 +134,44 @@ impl Bucket {
         Ok(buckets)
     }
 
+    /// Reads a key, and writes it if it has not changed since. Returns whether it has written.
+    pub(crate) async fn replace(&self, key: &[u8], value: Bytes) -> Result<bool> {
+        let read = self.read(key).await?.message.context("the key is missing")?;
+        let mut headers = HeaderMap::new();
+        headers.insert("Nats-Expected-Last-Subject-Sequence", read.seq.to_string());
+
+        let reply = self.client.request_with_headers(self.subject(key), headers, value).await?;
+        let Some(error) = serde_json::from_slice::<Reply>(&reply.payload)?.error else { return Ok(true) };
+        ensure!(CHANGED.contains(&error.err_code), "{}", error.description);
+        Ok(false)
+    }
+
+    /// Returns the later writes of all keys. As in the clients of NATS, a consumer in memory pushes them.
+    pub(crate) async fn watch(&self) -> Result<Subscriber> {
+        let inbox = self.client.new_inbox();
+        let writes = self.client.subscribe(inbox.clone()).await?;
+        let stream = format!("KV_{}", self.name);
+        let config = json!({
+            "deliver_subject": inbox,
+            "deliver_policy": "new",
+            "ack_policy": "none",
+            "mem_storage": true,
+            "num_replicas": 1,
+        });
+        let create = json!({ "stream_name": stream, "config": config }).to_string();
+        if let Some(error) = self.request(format!("$JS.API.CONSUMER.CREATE.{stream}"), create.into()).await?.error {
+            bail!("the watch was refused: {}", error.description);
+        }
+        Ok(writes)
+    }
+
+    /// Reads from the leader, which is the closest that NATS has to a linearizable read.
+    async fn read(&self, key: &[u8]) -> Result<Reply, Failure> {
+        let subject = format!("$JS.API.STREAM.MSG.GET.KV_{}", self.name);
+        let query = json!({ "last_by_subj": self.subject(key) }).to_string();
+        self.request(subject, query.into()).await
+    }
+
     fn subject(&self, key: &[u8]) -> String {
         format!("$KV.{}.{}", self.name, String::from_utf8_lossy(key))
     }
@@ -152,11 +192,8 @@ impl Target for Bucket {
         }
     }
 
-    /// Reads from the leader, which is the closest that NATS has to a linearizable read.
     async fn get(&self, key: Bytes) -> Result<bool, Failure> {
-        let subject = format!("$JS.API.STREAM.MSG.GET.KV_{}", self.name);
-        let query = json!({ "last_by_subj": self.subject(&key) }).to_string();
-        match self.request(subject, query.into()).await?.error {
+        match self.read(&key).await?.error {
             None => Ok(true),
             Some(error) if error.err_code == NOT_FOUND => Ok(false),
             Some(error) => Err(Failure::refused(error.description)),
@@ -168,7 +205,14 @@ impl Target for Bucket {
 struct Reply {
     /// The position of a put in its stream.
     seq: Option<u64>,
+    /// The value that a read has found.
+    message: Option<Message>,
     error: Option<ApiError>,
+}
+
+#[derive(Deserialize)]
+struct Message {
+    seq: u64,
 }
 
 #[derive(Deserialize)]

@@ -47,6 +47,8 @@ impl Redis {
             let mut command = Command::new("redis-server");
             command.args(["--bind", "127.0.0.1", "--save", "", "--appendonly", "yes", "--appendfsync", "always"]);
             command.arg("--dir").arg(data);
+            // By default, the primary waits five seconds for further replicas before it serves the first.
+            command.args(["--repl-diskless-sync-delay", "0"]);
             if over_tls {
                 command.args(["--port", "0", "--tls-port", &port, "--tls-replication", "yes"]);
                 for (option, file) in
@@ -70,17 +72,22 @@ impl Redis {
         Ok(redis)
     }
 
+    /// Returns the URL of the primary.
+    pub(crate) fn url(&self) -> String {
+        let scheme = if self.over_tls { "rediss" } else { "redis" };
+        format!("{scheme}://{}", self.ports[0].address())
+    }
+
     fn client(&self) -> Result<Client> {
-        let port = self.ports.first().context("there is no primary")?.number();
         if !self.over_tls {
-            return Ok(Client::open(format!("redis://127.0.0.1:{port}"))?);
+            return Ok(Client::open(self.url())?);
         }
         // This fails if there is a provider already, which will do.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let file = |name: &str| fs::read(self.folder.path().join(name));
         let client_tls = Some(ClientTlsConfig { client_cert: file("cert.pem")?, client_key: file("key.pem")? });
         let certificates = TlsCertificates { client_tls, root_cert: Some(file("ca.pem")?) };
-        Ok(Client::build_with_tls(format!("rediss://127.0.0.1:{port}"), certificates)?)
+        Ok(Client::build_with_tls(self.url(), certificates)?)
     }
 
     /// Opens connections to the primary.
@@ -129,6 +136,11 @@ impl Connection {
         let config =
             AsyncConnectionConfig::new().set_connection_timeout(Some(PATIENCE)).set_response_timeout(Some(PATIENCE));
         Ok(Connection(client.get_multiplexed_async_connection_with_config(&config).await?))
+    }
+
+    /// Returns a handle for any command on this connection.
+    pub(crate) fn multiplexed(&self) -> MultiplexedConnection {
+        self.0.clone()
     }
 }
 
