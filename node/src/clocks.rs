@@ -53,21 +53,23 @@ pub(crate) async fn compare(node: Node) -> String {
             biased;
             Some((from, signal)) = signals.recv() => match frame::decode(&signal) {
                 Ok(Signal::Ask { sent_ms }) => {
+                    node.downtime().judge(&clock);
                     let answer = match clock.reading() {
-                        reading @ Reading { lag_ms: 0, .. } => Signal::Tell { sent_ms, reading },
+                        reading @ Reading { lag_ms: Some(0), .. } => Signal::Tell { sent_ms, reading },
                         reading => Signal::TellLag { sent_ms, reading, lag_ms: reading.lag_ms },
                     };
                     // If the answer is lost, the peer asks again.
                     let _ = peers.signal(from, frame::encode(&answer));
                 }
-                Ok(Signal::Tell { sent_ms, reading }) => note(&clock, from, sent_ms, reading),
-                Ok(Signal::TellLag { sent_ms, reading, lag_ms }) => note(&clock, from, sent_ms, Reading { lag_ms, ..reading }),
+                Ok(Signal::Tell { sent_ms, reading }) => note(&node, from, sent_ms, Reading { lag_ms: Some(0), ..reading }),
+                Ok(Signal::TellLag { sent_ms, reading, lag_ms }) => note(&node, from, sent_ms, Reading { lag_ms, ..reading }),
                 Ok(Signal::SlowDisk { latency_ms }) => node.disks().note(from, Duration::from_millis(latency_ms)),
                 // A later build may know other signals.
                 Err(_) => {}
             },
             () = sleep_until(next) => {
                 clock.set_peers(&others(node.config(), &node.router().view()));
+                node.downtime().judge(&clock);
                 clock.compare();
                 for peer in peers.connected() {
                     let question = Signal::Ask { sent_ms: clock.steady_ms() };
@@ -83,9 +85,11 @@ pub(crate) async fn compare(node: Node) -> String {
 }
 
 /// Notes the answer of a peer. A node that does not know the time decides at once, because its clients wait.
-fn note(clock: &NodeClock, peer: NodeId, sent_ms: u64, reading: Reading) {
+fn note(node: &Node, peer: NodeId, sent_ms: u64, reading: Reading) {
+    let clock = node.clock();
     clock.note(peer, sent_ms, reading);
     if clock.standing() != Standing::Confirmed {
+        node.downtime().judge(clock);
         clock.compare();
     }
 }
@@ -136,7 +140,10 @@ fn log_change(clock: &NodeClock, logged: &mut (Standing, bool)) {
             Standing::Confirmed => tracing::info!("the nodes agree on a time"),
             Standing::Comparing => {}
             Standing::Silent => {
-                tracing::warn!("most nodes are silent; this node continues from the last time on its disk")
+                tracing::warn!(
+                    "most nodes are silent, or no time service has confirmed their clocks since the boot; this node \
+                     continues from the last time on its disk"
+                )
             }
             Standing::Disputed(fault) => tracing::warn!(
                 differs_ms = fault.ahead_ms,

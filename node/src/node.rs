@@ -39,7 +39,7 @@ use tokio::{
 };
 
 use crate::{
-    anchor::Anchor,
+    anchor::Downtime,
     certificates::Certificates,
     clocks,
     config::Resolved,
@@ -125,6 +125,7 @@ struct Inner {
     committer: Committer,
     clock: Arc<NodeClock>,
     last_contact: LastContact,
+    downtime: Downtime,
     disk: DiskGuard,
     disks: Arc<DiskLatencies>,
     feeds: Arc<Feeds>,
@@ -320,11 +321,9 @@ impl Node {
         let registered_at = router.view().nodes.get(&config.node).map(|entry| entry.record.address.clone());
         clock.start_comparing(&others);
         clock.set_steps(router.view().clock_steps());
-        if !router.has_planted(duet_router::Planted::LagForgotten) {
-            Anchor::restore(&*store, &clock)?;
-        }
+        let downtime = Downtime::load(&*store, &clock, &router)?;
         if others.is_empty() {
-            clock.begin_alone();
+            clock.compare();
         }
         endpoint.peers().refuse_superseded(router.superseded_starts());
         let mut metrics = Metrics::new(VERSION, COMMIT, config.node.0, config.cluster.as_str());
@@ -379,6 +378,7 @@ impl Node {
                     watchers: Mutex::default(),
                     tasks: Mutex::default(),
                     last_contact,
+                    downtime,
                     config,
                 }
             }),
@@ -593,6 +593,10 @@ impl Node {
             voters.iter().filter(|voter| **voter == self.config().node || connected.contains(voter)).count();
         (2 * reached <= voters.len() && self.inner.started.elapsed() >= STARTS_ALONE)
             .then(|| self.inner.last_contact.time_ms())
+    }
+
+    pub(crate) fn downtime(&self) -> &Downtime {
+        &self.inner.downtime
     }
 
     pub(crate) fn last_contact(&self) -> &LastContact {

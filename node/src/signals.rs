@@ -16,8 +16,8 @@ pub(crate) enum Signal {
     Tell { sent_ms: u64, reading: Reading },
     /// The duration of a sync on the sender's disk, while that is slow.
     SlowDisk { latency_ms: u64 },
-    /// The answer of a starting node whose reading has a lag.
-    TellLag { sent_ms: u64, reading: Reading, lag_ms: i64 },
+    /// The answer of a starting node whose reading has a lag, or lacks it.
+    TellLag { sent_ms: u64, reading: Reading, lag_ms: Option<i64> },
 }
 
 /// Tells the other nodes while this node's disk is slow. Never ends.

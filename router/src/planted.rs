@@ -102,6 +102,8 @@ pub enum Planted {
     InvitationsLast,
     /// Lets the time jump to the wall clocks when all nodes start, although it was behind them.
     LagForgotten,
+    /// Counts the downtime that a clock claims after a boot, although no time service has confirmed it.
+    AnyClockBelieved,
     /// Notes no step of the clocks.
     DatesStayWrong,
     /// Starts without the saved positions of the other disks.
@@ -110,6 +112,10 @@ pub enum Planted {
     RetriesAreFirstCopies,
     /// Replays the writes before and after the end of a typed value in one step.
     ReplaysSpanEnds,
+    /// Ends the deferred additions to a typed value by a TTL whose write was refused.
+    RefusedTtlsEnd,
+    /// Lets a watcher keep the end of a typed value that its cut-off node has only assumed.
+    AssumedEndsStay,
     /// Gives a value its plain TTL while the time runs fast.
     TtlsNotStretched,
     /// Lets a node that is its own majority serve before a peer or its original could refuse it.

@@ -25,6 +25,11 @@ pub trait WallClock: Send + Sync + 'static {
     fn uptime(&self) -> Option<Uptime> {
         None
     }
+
+    /// Returns whether a time service, such as chrony, has confirmed this clock.
+    fn is_synchronized(&self) -> bool {
+        true
+    }
 }
 
 /// The time since a boot, which no time server sets. It measures the downtime of a node whose machine has kept running.
@@ -49,6 +54,16 @@ impl WallClock for SystemClock {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let seconds: f64 = fs::read_to_string("/proc/uptime").ok()?.split(' ').next()?.parse().ok()?;
         Some(Uptime { boot, ms: (seconds * 1000.0) as u64 })
+    }
+
+    #[cfg(target_os = "linux")]
+    fn is_synchronized(&self) -> bool {
+        use rtime_clock::adjtime::{Timex, adjtimex};
+
+        /// The kernel's bound for the error of a clock that no service sets. `timedatectl` uses the same test.
+        const UNKNOWN_ERROR_US: i32 = 16_000_000;
+        let mut state = Timex::new();
+        adjtimex(&mut state).is_ok() && state.0.maxerror < UNKNOWN_ERROR_US.into()
     }
 }
 
@@ -169,6 +184,12 @@ impl NodeClock {
         self.wall.uptime()
     }
 
+    /// Returns whether a time service has confirmed the wall clock.
+    #[must_use]
+    pub fn is_synchronized(&self) -> bool {
+        self.wall.is_synchronized()
+    }
+
     /// Returns the time of the wall clock, in milliseconds since the Unix epoch.
     #[must_use]
     pub fn wall_ms(&self) -> u64 {
@@ -196,13 +217,15 @@ impl NodeClock {
     }
 
     /// Notes how far the time of the cluster is behind the wall clock, as the node knows from before its start.
-    pub fn note_lag(&self, lag_ms: i64) {
+    /// `None` while the node waits for a time service.
+    pub fn note_lag(&self, lag_ms: Option<i64>) {
         self.time().note_lag(lag_ms);
     }
 
-    /// Begins the time of a node that is its whole cluster.
-    pub fn begin_alone(&self) {
-        self.time().begin_alone(self.wall.now_ms(), self.steady_ms());
+    /// Returns whether the node has just booted, and waits for a time service.
+    #[must_use]
+    pub fn awaits_time_service(&self) -> bool {
+        self.time().awaits_time_service()
     }
 
     /// Sets the other nodes of the cluster.

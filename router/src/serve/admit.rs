@@ -127,6 +127,10 @@ fn check_time(cluster: &Cluster, view: &View, record: &NamespaceRecord, request:
     }
     let voters = Vec::from_iter(view.started());
     let away = monitor::away(cluster, view);
+    if away.is_empty() && cluster.clock.awaits_time_service() {
+        let why = "it has just booted, and waits for a time service before it accepts a TTL".into();
+        return Err(Error::Unavailable { node: cluster.config.me, why });
+    }
     let reachable = voters.iter().copied().filter(|node| !away.contains(node)).collect();
     Err(Error::NoQuorum {
         namespace: request.namespace.clone(),

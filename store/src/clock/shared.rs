@@ -56,7 +56,7 @@ pub struct Reading {
     pub reached_ms: u64,
     /// The [lag](SharedTime::note_lag) of a node that does not know the shared time. It travels beside the other fields.
     #[serde(skip)]
-    pub lag_ms: i64,
+    pub lag_ms: Option<i64>,
 }
 
 /// Whether a node knows the shared time.
@@ -90,7 +90,7 @@ struct Sample {
     wall: i64,
     time: Option<i64>,
     reached_ms: u64,
-    lag_ms: i64,
+    lag_ms: Option<i64>,
 }
 
 /// An interval of offsets.
@@ -116,7 +116,7 @@ pub struct SharedTime {
     /// The difference to other nodes, if no majority decides who is right.
     dispute: Option<ClockFault>,
     reached_ms: u64,
-    lag_ms: i64,
+    lag_ms: Option<i64>,
     steps: ClockSteps,
     /// An offset that the shared time has reached for certain, by the disk.
     floor: Option<i64>,
@@ -177,7 +177,7 @@ impl SharedTime {
             waited: false,
             dispute: None,
             reached_ms: 0,
-            lag_ms: 0,
+            lag_ms: Some(0),
             steps: ClockSteps::default(),
             floor: None,
             agreed: None,
@@ -200,7 +200,7 @@ impl SharedTime {
         for node in nodes {
             self.peers.entry(*node).or_insert(Peer::Silent);
         }
-        if starts && !nodes.is_empty() {
+        if starts {
             self.known = false;
             self.ahead = self.floor.unwrap_or(self.ahead);
         }
@@ -215,8 +215,15 @@ impl SharedTime {
     /// Notes how far the shared time is behind this node's wall clock, as the node knows from before its start.
     ///
     /// If the time began at wall clocks that were set forward by three days, a value with a TTL of one day would end at once.
-    pub fn note_lag(&mut self, lag_ms: i64) {
+    /// `None` says that the node does not know it yet. The time then begins only if another node knows its lag.
+    pub fn note_lag(&mut self, lag_ms: Option<i64>) {
         self.lag_ms = lag_ms;
+    }
+
+    /// Returns whether the node waits for a time service, without which it does not know its lag.
+    #[must_use]
+    pub fn awaits_time_service(&self) -> bool {
+        !self.known && self.lag_ms.is_none()
     }
 
     /// Returns the steps that give the shared time its dates.
@@ -249,12 +256,6 @@ impl SharedTime {
         self.now_ms(wall_ms, steady_ms);
         let behind_ms = self.goal(offset(wall_ms, steady_ms)).saturating_sub(self.ahead).max(0).cast_unsigned();
         if behind_ms > self.drift_ms { behind_ms.min(span_ms / SLEW) } else { 0 }
-    }
-
-    /// Begins the time of a node that is its whole cluster, by the same rules as when all nodes start.
-    pub fn begin_alone(&mut self, wall_ms: u64, steady_ms: u64) {
-        self.known = false;
-        self.compare(wall_ms, steady_ms);
     }
 
     /// Returns how far the wall clocks of most nodes are ahead of the shared time, if they agree.
@@ -344,7 +345,7 @@ impl SharedTime {
     /// Returns what this node tells a peer.
     pub fn reading(&mut self, wall_ms: u64, steady_ms: u64) -> Reading {
         let time_ms = self.now_ms(wall_ms, steady_ms);
-        let lag_ms = if self.known { 0 } else { self.lag_ms };
+        let lag_ms = if self.known { Some(0) } else { self.lag_ms };
         Reading { wall_ms, time_ms: self.known.then_some(time_ms), reached_ms: self.reached_ms, lag_ms }
     }
 
@@ -488,11 +489,13 @@ impl SharedTime {
         // A node that has stopped long before the others would take their last days for downtime.
         let latest_ms = lags.iter().map(|(reached_ms, _)| *reached_ms).max().unwrap_or(0);
         lags.retain(|(reached_ms, _)| latest_ms - reached_ms <= STOPPED_TOGETHER_MS);
-        let lag_ms = lags.iter().map(|(_, lag_ms)| *lag_ms).max().unwrap_or(self.steps.last().offset_ms);
+        let lag_ms = lags.iter().map(|(_, lag_ms)| *lag_ms).max().unwrap_or(Some(self.steps.last().offset_ms));
 
-        self.ahead = self.goal_of(wall).unwrap_or(wall).saturating_sub(lag_ms).max(reached);
-        self.known = true;
         self.dispute = None;
+        if let Some(lag_ms) = lag_ms {
+            self.ahead = self.goal_of(wall).unwrap_or(wall).saturating_sub(lag_ms).max(reached);
+            self.known = true;
+        }
     }
 
     fn fault(&self, differs_ms: u64) -> ClockFault {
@@ -767,13 +770,38 @@ mod tests {
         // Node 2 has a wrong clock, so its lag says nothing.
         cluster.nodes[2].wrong_ms = 50 * HOUR_MS;
         (0..3).for_each(|id| cluster.restart(id));
-        cluster.nodes[1].time.note_lag(lag_ms);
-        cluster.nodes[2].time.note_lag(51 * HOUR_MS);
+        cluster.nodes[1].time.note_lag(Some(lag_ms));
+        cluster.nodes[2].time.note_lag(Some(51 * HOUR_MS));
         cluster.now_ms += 600_000;
         cluster.pass(2);
         for id in 0..3 {
             assert!((cluster.ahead(id) - before).abs() < 500, "node {id} is {} ms ahead", cluster.ahead(id));
         }
+    }
+
+    #[test]
+    fn the_time_begins_when_one_agreeing_clock_is_confirmed() {
+        let mut cluster = Cluster::start(&[0; 3]);
+        cluster.pass(2);
+
+        // All machines boot with a clock that is an hour ahead, and wait for their time service.
+        for id in 0..3 {
+            cluster.restart(id);
+            cluster.nodes[id].wrong_ms = HOUR_MS;
+            cluster.nodes[id].time.note_lag(None);
+        }
+        cluster.pass(5);
+        assert_eq!([0, 1, 2].map(|id| (cluster.standing(id), cluster.ahead(id))), [(Standing::Silent, 0); 3]);
+
+        // The first corrected clock is in the minority.
+        cluster.nodes[0].wrong_ms = 0;
+        cluster.nodes[0].time.note_lag(Some(0));
+        cluster.pass(3);
+        assert_eq!(cluster.standing(0), Standing::Silent);
+
+        cluster.nodes[1].wrong_ms = 0;
+        cluster.pass(2);
+        assert_eq!([0, 1, 2].map(|id| (cluster.standing(id), cluster.ahead(id))), [(Standing::Confirmed, 0); 3]);
     }
 
     #[test]
@@ -916,7 +944,7 @@ mod tests {
         cluster.pass(3600);
 
         // Node 0 takes the hour for a clock that was set. Node 2 stays down.
-        cluster.nodes[0].time.note_lag(HOUR_MS);
+        cluster.nodes[0].time.note_lag(Some(HOUR_MS));
         cluster.nodes[0].up = true;
         cluster.restart(1);
         cluster.nodes[2].up = false;

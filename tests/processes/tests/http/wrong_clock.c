@@ -2,12 +2,14 @@
 //
 // If CLOCK_LINK names a symbolic link, the clock is ahead by as many seconds as its target says. So a test can set it at any time.
 // Otherwise each start looks like a new boot of the machine, so that the uptime does not reveal the error.
+// A time service seems to confirm the clock.
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/syscall.h>
+#include <sys/timex.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -23,6 +25,11 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
         now->tv_sec += seconds_ahead();
     }
     return result;
+}
+
+int adjtimex(struct timex *state) {
+    state->maxerror = 0;
+    return TIME_OK;
 }
 
 int open64(const char *path, int flags, ...) {

@@ -115,6 +115,8 @@ pub(super) struct Clock {
     drift_ppm: AtomicI64,
     /// Whether the machine keeps running while its node is down.
     pub(super) tells_uptime: AtomicBool,
+    /// Whether a time service vouches for the clock, even if it is wrong.
+    pub(super) is_synchronized: AtomicBool,
 }
 
 impl Clock {
@@ -125,6 +127,7 @@ impl Clock {
             ahead_at_start_ms: ahead_ms.into(),
             drift_ppm: 0.into(),
             tells_uptime: false.into(),
+            is_synchronized: true.into(),
         })
     }
 }
@@ -139,6 +142,10 @@ impl WallClock for Clock {
     fn uptime(&self) -> Option<Uptime> {
         let ms = self.began.elapsed().as_millis() as u64;
         self.tells_uptime.load(Ordering::Relaxed).then(|| Uptime { boot: "first".into(), ms })
+    }
+
+    fn is_synchronized(&self) -> bool {
+        self.is_synchronized.load(Ordering::Relaxed)
     }
 }
 

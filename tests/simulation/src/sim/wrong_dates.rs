@@ -105,6 +105,13 @@ pub fn run_wrong_dates(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         restart(&mut run, &ALL, 6 * DAY_MS).await?;
         renew_for(&mut run, 6).await;
         has_values(&run, "after").await?;
+
+        // All machines boot with a clock that is two days ahead, and that no time service has set.
+        renew_for(&mut run, 14).await;
+        run.world.machines.values().for_each(|machine| machine.clock.is_synchronized.store(false, Relaxed));
+        restart(&mut run, &ALL, 8 * DAY_MS).await?;
+        renew_for(&mut run, 6).await;
+        has_values(&run, "after").await?;
         run.finish().await
     })
 }
