@@ -56,6 +56,8 @@ tagged! {
         optional 7 => fixed: Vec<(NamespaceName, Vec<NodeId>)>,
         /// The steps of the clocks, which give the saved stamps and deadlines their dates.
         mandatory 8 => clock_steps: crate::ClockSteps,
+        /// The cluster in whose time they count.
+        optional 9 => founding: Option<crate::founding::Founding>,
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use duet_proto::{
-    Mode, NamespaceName, limits,
+    Mode, NamespaceName, limits, row,
     snapshot::{Contents, Header, Row, SavedNamespace},
 };
 
@@ -18,6 +18,9 @@ pub(crate) struct Checker {
     open: Option<OpenNamespace>,
     /// Whether the last block has a provisional deadline.
     pub(crate) has_provisional: bool,
+    /// A time of the saved cluster, and the number of values in the last namespace whose TTL is over by then.
+    pub(crate) now_ms: u64,
+    pub(crate) expired: u64,
 }
 
 #[derive(Debug)]
@@ -30,7 +33,8 @@ struct OpenNamespace {
 
 impl Checker {
     pub(crate) fn new(header: &Header) -> Checker {
-        Checker { expected: header.namespaces.iter().cloned().collect(), open: None, has_provisional: false }
+        let expected = header.namespaces.iter().cloned().collect();
+        Checker { expected, open: None, has_provisional: false, now_ms: 0, expired: 0 }
     }
 
     /// Returns the totals of the open namespace so far.
@@ -50,6 +54,7 @@ impl Checker {
                     (1..=limits::MEMBERS as u32).contains(&replication.members) && replication.copies > 0,
                     "a namespace has impossible settings",
                 )?;
+                self.expired = 0;
                 self.open = Some(OpenNamespace {
                     saved: saved.clone(),
                     contents: Contents::default(),
@@ -60,6 +65,7 @@ impl Checker {
                 open.contents.blocks += 1;
                 let rows = block::decode(block)?;
                 self.has_provisional = rows.iter().any(Row::is_provisional);
+                self.expired += rows.iter().filter(|row| has_expired(row, self.now_ms)).count() as u64;
                 rows.into_iter().try_for_each(|row| open.add(row))?;
             }
             (Frame::End(contents), Some(open)) => {
@@ -75,6 +81,12 @@ impl Checker {
         }
         Ok(())
     }
+}
+
+/// Returns whether a row is a plain value, or the TTL of a typed one, that has ended at a time.
+fn has_expired(saved: &Row, now_ms: u64) -> bool {
+    let Row::Record(key, record) = saved else { return false };
+    record.deadline().is_some_and(|end_ms| end_ms <= now_ms) && (row::is_plain(key) || row::is_life(key))
 }
 
 impl OpenNamespace {

@@ -152,6 +152,7 @@ impl<R: Read> Reader<R> {
     /// # Errors
     /// [`Error`].
     pub fn read_for_restore(&mut self, deadlines: block::Deadlines) -> Result<Frame, Error> {
+        self.checker.now_ms = deadlines.provisional_from_ms.saturating_sub_signed(deadlines.shift_ms);
         let mut frame = self.read()?;
         match &mut frame {
             Frame::Block(block) if self.checker.has_provisional || deadlines.shift_ms != 0 => {
@@ -165,6 +166,11 @@ impl<R: Read> Reader<R> {
             Frame::Begin(_) | Frame::Abandon | Frame::Finish => self.difference = Digest::EMPTY,
         }
         Ok(frame)
+    }
+
+    /// Returns the number of values whose TTL is over at the restore, in the namespace that was read last.
+    pub fn expired(&self) -> u64 {
+        self.checker.expired
     }
 
     /// Returns the supplement of the header.

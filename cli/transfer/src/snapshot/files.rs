@@ -62,6 +62,11 @@ impl Input {
         }
     }
 
+    /// Returns the number of values whose TTL is over at the restore, in the namespace that was read last.
+    pub(super) fn expired(&self) -> u64 {
+        self.reader.expired()
+    }
+
     pub(super) fn supplement(&self) -> &Supplement {
         self.reader.supplement()
     }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use duet_client::{Admin, Class, Client, ClientError};
 use duet_command::{
     failure::Failure,
-    output::{Printer, say},
+    output::{Printer, counted, moment, say},
 };
 use duet_proto::{
     Error, Mode, NamespaceId, NamespaceInfo, NamespaceName, NodeId, Query, RightsTable, content,
@@ -236,6 +236,13 @@ impl Restorer<'_> {
         let members = self.place(&name, &saved, input.supplement()).await?;
         members.iter().for_each(|node| *self.staged.entry(*node).or_default() += 1);
         let Some(contents) = self.send_blocks(id, &members, input).await? else { return Ok(None) };
+        if let expired @ 1.. = input.expired() {
+            say(format!(
+                "{name} comes back without {} whose TTL has ended since the save at {}",
+                counted(expired, "value"),
+                moment(saved.time_ms)
+            ));
+        }
         let absent = members.iter().copied().filter(|node| self.failed.contains_key(node)).collect();
         Ok(Some(Publication {
             id,

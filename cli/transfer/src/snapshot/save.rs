@@ -51,7 +51,8 @@ pub(super) async fn run(client: &Client, args: &SaveSnapshot, printer: Printer) 
             .filter(|info| !info.name.is_system() && info.phase != Phase::Deleting)
             .map(|info| (info.name.clone(), info)),
     );
-    let mut output = files::create(args, &header, client.routing().founding().as_ref())?;
+    supplement.founding = client.routing().founding();
+    let mut output = files::create(args, &header, supplement.founding.as_ref())?;
     // A lower count must make room on a full volume.
     files::prune(args, &output.path)?;
     let writer =

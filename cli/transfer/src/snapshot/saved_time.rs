@@ -27,6 +27,11 @@ impl SavedTime {
 
         let cluster = client.routing();
         let is_ahead = header.time_ms > cluster.now_ms().await?.saturating_add(AHEAD_MS);
+        // The cluster knows how much of its own time has passed. The dates may have come from wrong clocks.
+        if cluster.founding().zip(supplement.founding.as_ref()).is_some_and(|(own, saved)| own.is_same(saved)) {
+            return Ok(SavedTime { awaited_ms, shift_ms: 0 });
+        }
+
         let has_steps = !steps.is_empty() || !cluster.clock_steps().is_empty();
         if !(has_steps || is_ahead && ignores_time) {
             return Ok(SavedTime { awaited_ms, shift_ms: 0 });

@@ -114,6 +114,10 @@ fn a_cluster_from_a_wrong_clock_gets_right_dates_and_its_snapshot_keeps_them() -
         })?;
         a.run("duet snapshot save saved")?;
 
+        // The cluster knows that its first snapshot is only seconds old.
+        a.run("duet snapshot restore early --replace")?;
+        ends_tomorrow(&a, &["ada", "visits"])?;
+
         // Another cluster has had the right time from its beginning.
         let mut b = Machine::new()?;
         b.set_up("duetd init $LOOPBACK")?;
@@ -121,6 +125,13 @@ fn a_cluster_from_a_wrong_clock_gets_right_dates_and_its_snapshot_keeps_them() -
         b.run("duet put logins bob x --ttl 1d")?;
         ends_tomorrow(&b, &["ada", "visits", "bob"])?;
         b.await_status("the node is healthy", |status| status["healthy"] == true)?;
+
+        // It knows only the date of the first snapshot.
+        if wrong_s < 0 {
+            let said =
+                b.run(&format!("duet snapshot restore '{}' logins --as old 2>&1", a.path("early").display()))?;
+            ensure!(said.contains("old comes back without 2 values whose TTL has ended"), "{said}");
+        }
     }
     Ok(())
 }
