@@ -9,7 +9,7 @@ use std::{
 };
 
 use duet_command::files::quoted;
-use duet_proto::NodeId;
+use duet_proto::{NodeId, enrolment::replace_steps};
 use duet_store::StoreError;
 use duet_transport::enrolment::{Access, replace_file};
 
@@ -36,15 +36,11 @@ pub(crate) fn check(config: &Resolved) -> Result<(), CheckError> {
         return Ok(());
     }
 
-    let replace = match config.renewal.is_on {
-        true => format!("`duet node invite --replace {node} --lost`, and here `duetd join`"),
-        false => format!("`duet node replace {node}`, and set this machine up with the new id and its certificate"),
-    };
     let anew = match mark {
         Some(mark) => format!("To begin an empty cluster, delete {}", quoted(&mark)),
         None => "If no other node is left, restore a snapshot into a new cluster".into(),
     };
-    let advice = format!("If the disk is lost, run {replace}. {anew}");
+    let advice = format!("If the disk is lost, {}. {anew}", replace_steps(*node, config.renewal.is_on));
     Err(CheckError::NoStore { path: data_dir.clone(), node: *node, advice })
 }
 

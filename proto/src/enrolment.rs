@@ -22,6 +22,30 @@ pub fn server_of_admin(name: &str) -> Option<NodeId> {
     name.strip_prefix(SERVER_ADMIN)?.parse().ok()
 }
 
+/// Returns the first command of the replacement of a lost node. Only a cluster with a signer has invitations.
+#[must_use]
+pub fn replace_command(node: NodeId, has_signer: bool) -> String {
+    match has_signer {
+        true => format!("duet node invite --replace {node} --lost"),
+        false => format!("duet node replace {node}"),
+    }
+}
+
+/// Returns the steps that give the place of a node to a new one on the same machine.
+#[must_use]
+pub fn replace_steps(node: NodeId, has_signer: bool) -> String {
+    format!("run `{}`, {}", replace_command(node, has_signer), setup_step(has_signer))
+}
+
+/// Returns the step on a machine that becomes a new node.
+#[must_use]
+pub fn setup_step(has_signer: bool) -> &'static str {
+    match has_signer {
+        true => "and here `duetd join`",
+        false => "and set this machine up with the new id, its certificate and an empty data directory",
+    }
+}
+
 /// The SHA-256 of a public key, or of an invitation's secret.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Fingerprint(pub [u8; 32]);

@@ -36,6 +36,8 @@ pub struct Config {
     pub founders: Vec<Founder>,
     /// Whether the cluster begins open, if this node is the founder that writes the catalog.
     pub founds_open: bool,
+    /// Whether the cluster renews the certificate of this node. It then has invitations, even if the catalog has no signer yet.
+    pub is_enrolled: bool,
     /// The place of this node.
     pub site: Site,
     /// The time of silence after which the replicas of a node are replaced.

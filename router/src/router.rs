@@ -510,20 +510,20 @@ impl Router {
         let why = format!(
             "the disk lacks data that node {me} had stored before, on which the other nodes rely. It was restored from an \
              earlier copy of its disk, or it has lost writes that it had confirmed. {}",
-            plan::advice::replace(&self.view(), me)
+            self.advice().replace(me)
         );
         system_group::refuse(&self.cluster, why).await
     }
 
     /// Records on the disk that most nodes have continued from earlier disks. Returns the reason for the operator.
     pub async fn refuse_outvoted(&self) -> Error {
-        let advice = plan::advice::replace(&self.view(), self.cluster.config.me);
+        let advice = self.advice().replace(self.cluster.config.me);
         system_group::refuse(&self.cluster, format!("{}. {advice}", plan::advice::OUTVOTED)).await
     }
 
     /// Records on the disk that the cluster has continued without this node. Returns the reason for the operator.
     pub async fn refuse_lost(&self) -> Error {
-        let advice = plan::advice::add(&self.view());
+        let advice = self.advice().add();
         let why = format!(
             "this node was removed from the cluster or declared lost, and the others have continued without it. {advice}"
         );
@@ -533,7 +533,7 @@ impl Router {
     /// Records on the disk that it is a copy of that of the node at an address. Returns the reason for the operator.
     pub async fn refuse_copy(&self, address: &str) -> Error {
         let me = self.cluster.config.me;
-        let advice = plan::advice::add(&self.view());
+        let advice = self.advice().add();
         let why = format!("node {me} answers at {address}, so this machine has a copy of its disk. {advice}");
         system_group::refuse(&self.cluster, why).await
     }
@@ -541,7 +541,11 @@ impl Router {
     /// Returns the steps that make a new node of this machine.
     #[must_use]
     pub fn advice_to_add(&self) -> String {
-        plan::advice::add(&self.view())
+        self.advice().add()
+    }
+
+    fn advice(&self) -> plan::advice::Advice {
+        plan::advice::Advice::of_node(&self.view(), self.cluster.config.is_enrolled)
     }
 
     /// Returns a function that tells whether the catalog has a start of a node that the disk of a process lacks. It does

@@ -8,12 +8,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use duet_proto::readable::moment;
 use duet_proto::{
     ClockSteps, ClusterName, NodeId,
     founding::{Founding, GreetingFields},
     frame::{self, ALPN_CLIENT, Hello, Welcome},
     limits::{CLIENT_FRAME, INLINE_VALUE},
+    readable::moment,
     recovery::Generation,
 };
 use parking_lot::{Mutex, RwLock};

@@ -1,6 +1,13 @@
 //! The context of the person who sets up a signer. That person can read the authority's key anyway.
 
-use duet_command::{contexts::Contexts, failure::Failure, invitation::ClientFiles};
+use std::fs;
+
+use duet_command::{
+    contexts::Contexts,
+    failure::{Failure, about},
+    invitation::ClientFiles,
+    output::say,
+};
 use duet_proto::Role;
 use duet_transport::{
     Calendar, CertificateAuthority, Identity, Principal, PrivateKey, Tls, Validity,
@@ -52,6 +59,22 @@ pub(super) fn set_up(config: &Resolved, places: &Places) -> Result<Option<String
 
     let program = if daemon::is_root() && std::env::var_os("SUDO_USER").is_some() { "sudo duet" } else { "duet" };
     Ok(Some(format!("  context        {name}, in which `{program}` is {client}")))
+}
+
+/// Deletes the administrator of a node that this machine is not. In a clone, that key would outlive the removal of the machine.
+pub(super) fn forget(original: &Resolved) -> Result<(), Failure> {
+    let contexts = Contexts::of_user()?;
+    let admin = duet_proto::enrolment::server_admin(original.node);
+    let admin = Identity::client(original.cluster.clone(), &admin, Role::Admin).map_err(failed)?;
+    for name in contexts.names()? {
+        let Ok(context) = contexts.read(&name) else { continue };
+        if Tls::load(&context.cacert, &context.cert, &context.key).is_ok_and(|tls| *tls.identity() == admin) {
+            fs::remove_file(&context.key).map_err(about(&context.key))?;
+            contexts.delete(&name)?;
+            say(format!("The context {name} belonged to node {}, and is deleted here.", original.node));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the address of the node for programs on its machine, which cannot always resolve or reach the advertised one.

@@ -158,8 +158,8 @@ fn join(args: &Join, places: &Places) -> Result<bool, Failure> {
     }
 
     let mut draft = Draft::new(&args.options, places, existing.as_ref(), is_copy)?;
-    let disowned = disowned.filter(|config| config.data_dir == draft.resolved.data_dir).map(|config| config.node);
-    draft.check_machine(places, pending.exists() || disowned.is_some())?;
+    let old_store = disowned.filter(|config| config.data_dir == draft.resolved.data_dir).map(|config| config.node);
+    draft.check_machine(places, pending.exists() || old_store.is_some())?;
     places.create_folders(&draft.resolved)?;
 
     let key = PendingKey::open(pending)?;
@@ -167,7 +167,7 @@ fn join(args: &Join, places: &Places) -> Result<bool, Failure> {
         host: draft.host.clone(),
         port: draft.port,
         aliases: draft.aliases.clone(),
-        was: existing.as_ref().map(|(_, config)| config.node).filter(|_| !is_copy && disowned.is_none()),
+        was: existing.as_ref().map(|(_, config)| config.node).filter(|_| !is_copy && old_store.is_none()),
     };
     let (tls, certified) = block_on(async {
         let _port = Dialer::udp().listen(draft.resolved.listen, &key.key)?;
@@ -178,7 +178,10 @@ fn join(args: &Join, places: &Places) -> Result<bool, Failure> {
     if earlier.is_some() && certified.authority_key.is_none() {
         places.erase_authority_key()?;
     }
-    if let Some(node) = disowned {
+    if let Some(earlier) = disowned {
+        admin::forget(earlier)?;
+    }
+    if let Some(node) = old_store {
         let data_dir = &draft.resolved.data_dir;
         let folder = data_dir::set_aside(data_dir, node).map_err(about(data_dir))?;
         say(format!("The data of node {node} is now in {}; delete it when you no longer need it.", folder.display()));

@@ -149,6 +149,7 @@ impl Cluster {
             address: address(id),
             founders: self.founders.clone(),
             founds_open: true,
+            is_enrolled: false,
             site: Default::default(),
             dead_after: Duration::from_secs(1800),
             value_max: limits::VALUE_DEFAULT,

@@ -69,10 +69,7 @@ impl Report {
     /// Returns the first command of the replacement of a lost node. Only a cluster with a running signer has invitations.
     #[must_use]
     pub fn replace_command(&self, node: NodeId) -> String {
-        match self.signers.iter().any(|signer| *signer != node) {
-            true => format!("duet node invite --replace {node} --lost"),
-            false => format!("duet node replace {node}"),
-        }
+        duet_proto::enrolment::replace_command(node, self.signers.iter().any(|signer| *signer != node))
     }
 
     /// Returns each node that answers, with those after it that answer too but have no connection to

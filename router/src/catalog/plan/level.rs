@@ -45,7 +45,7 @@ pub(crate) fn refuse_copy(view: &View, me: NodeId, process: Process) -> Option<S
             "start {} of node {me} is another process already: this one runs from a copy of its disk, and lacks what the \
              node has stored since. {}",
             process.boot,
-            super::advice::replace(view, me)
+            super::advice::Advice::of(view).replace(me)
         )
     })
 }

@@ -26,7 +26,7 @@ pub(super) fn add(view: &View, address: &str, lost: Option<NodeId>) -> Result<Pl
         // The id was given out and never used. The request is probably a retry.
         Some((node, entry)) if entry.record.boot == Boot(0) => return Ok(Plan::new(Goal::Node(node))),
         Some((node, _)) => {
-            let advice = advice::replace(view, node);
+            let advice = advice::Advice::of(view).replace(node);
             let why = format!(
                 "node {node} already has the address {address}; choose another one, unless that node is lost. {advice}"
             );
@@ -217,7 +217,10 @@ pub(crate) fn register(view: &View, node: NodeId, start: &Started, founders: &[N
     let boot = start.boot;
     match entry.map(|entry| &*entry.record) {
         Some(NodeRecord { state: NodeState::Removed, .. }) => {
-            return Registration::Refused(format!("this node was removed from the cluster. {}", advice::add(view)));
+            return Registration::Refused(format!(
+                "this node was removed from the cluster. {}",
+                advice::Advice::of(view).add()
+            ));
         }
         Some(record) if record.boot > Boot(0) && record.disk != start.disk => {
             return Registration::Refused(another_disk(view, node));
@@ -227,7 +230,7 @@ pub(crate) fn register(view: &View, node: NodeId, start: &Started, founders: &[N
                 "the data directory is an old copy: the cluster has seen start {} of this node, but this is \
                  start {boot}. {}",
                 record.boot,
-                advice::replace(view, node)
+                advice::Advice::of(view).replace(node)
             );
             return Registration::Refused(why);
         }
@@ -251,7 +254,7 @@ pub(crate) fn register(view: &View, node: NodeId, start: &Started, founders: &[N
 
 /// Explains why a node with another disk may not use its previous id.
 pub(crate) fn another_disk(view: &View, node: NodeId) -> String {
-    let advice = advice::replace(view, node);
+    let advice = advice::Advice::of(view).replace(node);
     format!(
         "the data directory is not the one that node {node} used before, so acknowledged writes could be lost. {advice}"
     )

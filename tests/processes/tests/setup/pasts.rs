@@ -102,10 +102,11 @@ fn a_clone_of_the_only_node_stops_and_joins_as_a_new_one() -> Result<()> {
     a.run("duet ns create orders; duet put orders 1 paid")?;
     a.kill();
     b.run(&format!(
-        "cp -a '{}' .; sed -i '/^listen\\|^advertise/s/{}/{}/' node/duetd.toml",
-        a.path("node").display(),
+        "cp -a '{0}/node' '{0}/.config' .; sed -i '/^listen\\|^advertise/s/{1}/{2}/' node/duetd.toml; sed -i \"s|{0}|$HOME|\" {3}",
+        a.home.path().display(),
         a.address(),
-        b.address()
+        b.address(),
+        ".config/duet/contexts/*.toml"
     ))?;
     a.start()?;
     a.run("duet get orders 1")?;
@@ -113,7 +114,9 @@ fn a_clone_of_the_only_node_stops_and_joins_as_a_new_one() -> Result<()> {
     b.start()?;
     let message = b.await_refusal()?;
     ensure!(message.contains(&format!("node 1 answers at {}", a.address())), "{message}");
+    let administrator = b.run("ls .config/duet/keys/*/*.key")?;
     join_again(&mut b, &a, &message)?;
+    ensure!(!b.path(&administrator).exists(), "the clone keeps the administrator's key of its original");
     let nodes = |status: &serde_json::Value| status["nodes"].as_array().map(Vec::len);
     a.await_status("two nodes", |status| status["healthy"] == true && nodes(status) == Some(2)).map(drop)
 }
