@@ -43,10 +43,6 @@ pub(crate) struct Details {
 }
 
 impl Problem {
-    pub(crate) fn is_too_large(&self) -> bool {
-        self.code == "too_large"
-    }
-
     pub(crate) fn code(&self) -> &'static str {
         self.code
     }

@@ -150,6 +150,8 @@ pub(crate) struct Group {
     pub(super) asleep: bool,
     /// A leader tells followers at once of committed entries up to this index.
     announce_until: u64,
+    /// The last tick at which a request was refused for lack of a quorum.
+    refused: Option<Instant>,
     /// The node is stopping, and this replica has handed its leadership over.
     resigned: bool,
     /// The leader or the members have changed since the host last published them.
@@ -216,6 +218,7 @@ impl Group {
             active: now,
             asleep: false,
             announce_until: 0,
+            refused: None,
             resigned: false,
             info_changed: true,
             check_all: true,
@@ -361,7 +364,11 @@ impl Group {
             cx.metrics.elections += 1;
         }
         self.see_quorum(cx.peers, cx.now);
+        let refusals = cx.metrics.no_quorum;
         self.expire(cx);
+        if cx.metrics.no_quorum > refusals {
+            self.refused = Some(cx.now);
+        }
         self.reads.retry_lost(cx.now, cx.config.tick * 4 + margin);
         if !self.is_leader() && self.leader().is_some() {
             // Only proposals that were forwarded can be lost without a change of the term.
@@ -447,6 +454,11 @@ impl Group {
     /// Does everything that is possible now.
     pub(crate) fn process(&mut self, cx: &mut StepContext<'_>) -> Result<(), Fault> {
         self.served_bytes = 0;
+        // A client with few connections would otherwise wait for a tick with each of its requests.
+        self.refused.take_if(|refused| cx.now - *refused > cx.config.no_quorum_after);
+        if self.refused.is_some() && self.leader().is_none() {
+            self.expire(cx);
+        }
         if self.applier.offload().is_some_and(OffloadedApply::is_done) {
             self.take_back(cx)?;
         }

@@ -74,7 +74,7 @@ pub(crate) async fn delete(call: &Call) -> Answer {
         Some(expect) if call.defer()? == Defer::Never => delete_if(call, key, expect).await?,
         expect => match change(call, Mutation { key: key.clone(), change: Change::Delete }, expect).await {
             // The key has a large set or map, which the library deletes in parts.
-            Err(problem) if problem.is_too_large() && call.defer()? == Defer::Never => {
+            Err(problem) if problem.code() == "too_large" && call.defer()? == Defer::Never => {
                 call.namespace()?.delete(key).await?;
             }
             deleted => drop(deleted?),

@@ -151,8 +151,12 @@ async fn follow(client: &Client, namespace: &Namespace, printer: Printer) -> Res
 }
 
 async fn fate(namespace: &Namespace, ticket: Ticket, patience: Duration, printer: Printer) -> Result<(), Failure> {
-    let asking =
-        |error| Failure::from(error).context(format!("cannot ask node {}, which has issued the ticket", ticket.node));
+    let asking = |error: duet_client::ClientError| match error.class() {
+        duet_client::Class::Retry => {
+            Failure::from(error).context(format!("cannot ask node {}, which has issued the ticket", ticket.node))
+        }
+        _ => Failure::from(error),
+    };
     match namespace
         .await_fate(ticket, patience)
         .await

@@ -7,7 +7,7 @@ use duet_proto::{
     Action, Check, Comparison, Condition, Element, Error, Expect, Hlc, ItemScan, KeyRange, Kind, Lifetime, Meta,
     Outcome, Resource, Rules, ScanLimit, Stamp, Test, TypedAction,
     deferred::{Cause, Seen, Terms, cannot_defer},
-    frame, limits, number, planted_bug,
+    limits, number, planted_bug,
     readable::{count, quoted, size},
 };
 use duet_store::Standing;
@@ -17,7 +17,7 @@ use super::{
     Outbox,
     intake::Submission,
     lists::Overlaid,
-    lives::WaitingLife,
+    lives::LifeChanges,
     overlay::{self, Effect, Shown, Target},
     rows::Entry,
 };
@@ -319,45 +319,22 @@ fn effects(entry: &Entry, changes: &[Action], scene: &Scene) -> Vec<(Target, Eff
             continue;
         }
         for target in targets {
-            let Shown { effect: earlier, deadline_ms, life, .. } = &shown[&target];
-            let life = life.continued_by(entry.number);
-            let is_receipt = matches!(target, Target::Receipt(..));
-            let is_element = matches!(target, Target::Element(_));
-            let is_life = matches!(target, Target::Life(_));
+            let Shown { effect: earlier, life, .. } = &shown[&target];
             if let Target::Life(key) = &target {
-                let begins = life.begun_by == entry.number;
-                let life: &mut WaitingLife = lives.entry(target.clone()).or_insert(life);
-                match change {
-                    Action::Typed(TypedAction::Expire { renew: false, .. }) if deadline_ms.is_some() && !begins => {
-                        continue;
-                    }
-                    Action::Typed(TypedAction::Expire { renew: false, .. }) if life.end_ms.is_some() => {}
-                    Action::Typed(TypedAction::Expire { after_ms, .. }) => life.end_ms = after_ms.map(end_after),
-                    Action::Typed(TypedAction::Remove(_)) => _ = life.end_ms.take_if(|_| scene.emptied.contains(key)),
-                    // An addition changes the TTL only if it begins a new value.
-                    _ if begins && !effects.contains_key(&target) => {}
-                    // The replay needs the end under which an addition was made.
-                    _ if life.end_ms.is_some() => {
-                        effects.entry(target).or_insert_with(|| earlier.clone().unwrap_or_default());
-                        continue;
-                    }
-                    _ => continue,
-                }
+                let new = || LifeChanges::new(&shown[&target], entry.number, scene.emptied.contains(key));
+                lives.entry(key.clone()).or_insert_with(new).apply(change, end_after);
+                continue;
             }
 
+            let is_receipt = matches!(target, Target::Receipt(..));
+            let is_element = matches!(target, Target::Element(_));
             let effect =
                 effects.entry(target).or_insert_with(|| earlier.as_ref().map(Effect::next).unwrap_or_default());
-            if is_element && life.hides(Some(effect)) {
+            if is_element && life.continued_by(entry.number).hides(Some(effect)) {
                 effect.replace(entry.number, None);
             }
             match change {
                 _ if is_receipt => effect.replace(entry.number, Some(Default::default())),
-                Action::Typed(TypedAction::Expire { after_ms, .. }) => {
-                    effect.replace(entry.number, None);
-                    effect.ends_ms = after_ms.map(end_after);
-                }
-                // The removal of the last element also ends the TTL.
-                _ if is_life => effect.replace(entry.number, None),
                 Action::Typed(TypedAction::Add(_, amount) | TypedAction::AddOnce { amount, .. }) => {
                     effect.add(*amount)
                 }
@@ -372,8 +349,6 @@ fn effects(entry: &Entry, changes: &[Action], scene: &Scene) -> Vec<(Target, Eff
             }
         }
     }
-    for (target, life) in lives {
-        effects.entry(target).and_modify(|effect: &mut Effect| effect.value = Some(frame::encode(&life)));
-    }
-    effects.into_iter().collect()
+    let of_lives = lives.into_iter().filter_map(|(key, changes)| Some((Target::Life(key), changes.into_effect()?)));
+    effects.into_iter().chain(of_lives).collect()
 }

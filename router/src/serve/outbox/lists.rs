@@ -2,7 +2,7 @@
 //!
 //! The effects are sorted by their targets, like the rows. So the time for a page does not depend on the size of the outbox.
 
-use std::{iter, sync::Arc};
+use std::{cell::RefCell, iter, sync::Arc};
 
 use bytes::Bytes;
 use duet_proto::{
@@ -129,6 +129,8 @@ pub(super) struct Overlaid<'a> {
     now_ms: Option<u64>,
     id: EpochId,
     mark: u64,
+    /// The typed value that was looked at last. Its rows follow each other.
+    last_life: RefCell<Option<(Bytes, WaitingLife)>>,
 }
 
 impl<'a> Overlaid<'a> {
@@ -152,6 +154,7 @@ impl<'a> Overlaid<'a> {
             now_ms,
             id,
             mark,
+            last_life: RefCell::default(),
         }
     }
 
@@ -182,7 +185,12 @@ impl<'a> Overlaid<'a> {
     }
 
     fn life(&self, key: &[u8]) -> Result<WaitingLife, Fault> {
-        Ok(WaitingLife::read((&self.outbox.rows, self.store, self.id), key, self.mark, self.now_ms)?)
+        if let Some((_, life)) = self.last_life.borrow().as_ref().filter(|(last, _)| last == key) {
+            return Ok(*life);
+        }
+        let life = WaitingLife::read((&self.outbox.rows, self.store, self.id), key, self.mark, self.now_ms)?;
+        self.last_life.replace(Some((Bytes::copy_from_slice(key), life)));
+        Ok(life)
     }
 
     /// Returns whether the waiting writes leave a row of the replica as it is.
@@ -199,9 +207,6 @@ impl<'a> Overlaid<'a> {
 
     fn merged(&self, range: &KeyRange, is_reverse: bool) -> Result<RowIter<'_>, Fault> {
         let stored = if is_reverse { self.replica.range_reverse(range)? } else { self.replica.range(range)? };
-        let kept =
-            stored.filter_map(move |found| found.and_then(|row| Ok(self.keeps(&row.0)?.then_some(row))).transpose());
-
         let mut rest = range.clone();
         let targets = iter::from_fn(move || {
             let target = self.outbox.rows.outer_target(self.store, self.id, &rest, is_reverse).transpose()?;
@@ -212,16 +217,22 @@ impl<'a> Overlaid<'a> {
             }
             Some(target)
         });
-        let range = range.clone();
-        let waiting = targets.filter_map(move |target| {
-            target.map_err(Fault::from).and_then(|target| self.waiting(&target)).transpose()
-        });
-        let waiting = waiting.filter_ok(move |(key, _)| range.contains(key));
 
-        Ok(Box::new(kept.merge_by(waiting, move |one, other| match (one, other) {
+        // A key without a record is the target of a waiting write.
+        let stored = stored.map_ok(|(key, record)| (key, Some(record)));
+        let targets = targets.map(|target| Ok((target?, None)));
+        let both = stored.merge_by(targets, move |one, other| match (one, other) {
             (Ok((one, _)), Ok((other, _))) => (one <= other) != is_reverse,
             (one, _) => one.is_err(),
-        })))
+        });
+
+        // Rows are dropped only after the merge. Otherwise its first comparison would pass all that waiting writes replace.
+        let range = range.clone();
+        let shown = move |(key, record): (Bytes, Option<Record>)| match record {
+            Some(record) => Ok(self.keeps(&key)?.then_some((key, record))),
+            None => Ok(self.waiting(&key)?.filter(|(key, _)| range.contains(key))),
+        };
+        Ok(Box::new(both.filter_map(move |found| found.and_then(&shown).transpose())))
     }
 }
 

@@ -11,13 +11,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use duet_proto::{EpochId, Kind, frame, next_key, row};
+use duet_proto::{Action, EpochId, Kind, TypedAction, frame, next_key, row};
 use duet_store::{StoreError, View};
 use duet_typed::{Fault, Rows as _, Stored};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    overlay::{Effect, Target, has_ended},
+    overlay::{Effect, Shown, Target, has_ended},
     rows::Rows,
 };
 
@@ -28,6 +28,8 @@ const NEXT_ENTRY: u64 = u64::MAX;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct WaitingLife {
     pub(super) end_ms: Option<u64>,
+    /// The number of the entry that has set this end.
+    pub(super) given_by: u64,
     /// The number of the entry that has begun a new value after an end, or 0.
     pub(super) begun_by: u64,
 }
@@ -36,7 +38,7 @@ impl WaitingLife {
     pub(super) fn of(effect: &Effect) -> WaitingLife {
         // The effects of release 0.4.0 have only the end.
         let life = effect.value.as_ref().and_then(|value| frame::decode(value).ok());
-        life.unwrap_or(WaitingLife { end_ms: effect.ends_ms, begun_by: 0 })
+        life.unwrap_or(WaitingLife { end_ms: effect.ends_ms, given_by: effect.replaced_by(), begun_by: 0 })
     }
 
     /// Returns the TTL of a value at a time, by the entries above a mark.
@@ -47,9 +49,12 @@ impl WaitingLife {
         now_ms: Option<u64>,
     ) -> Result<WaitingLife, StoreError> {
         let effects = rows.effects(store, id, &row::life_key(key), mark)?;
-        let life = effects.map(|[_, last]| WaitingLife::of(&last)).unwrap_or_default();
+        let mut life = effects.map(|[_, last]| WaitingLife::of(&last)).unwrap_or_default();
+        if life.end_ms.is_some() && life.given_by <= mark && !rows.has_run_as_shown(store, life.given_by)? {
+            life = WaitingLife { begun_by: life.begun_by, ..WaitingLife::default() };
+        }
         Ok(match life {
-            _ if has_ended(life.end_ms, now_ms) => WaitingLife { end_ms: None, begun_by: NEXT_ENTRY },
+            _ if has_ended(life.end_ms, now_ms) => WaitingLife { begun_by: NEXT_ENTRY, ..WaitingLife::default() },
             // The replica has the new value.
             _ if life.begun_by <= mark => WaitingLife { begun_by: 0, ..life },
             _ => life,
@@ -64,6 +69,70 @@ impl WaitingLife {
     /// Returns the TTL before the changes of a new entry.
     pub(super) fn continued_by(self, number: u64) -> WaitingLife {
         WaitingLife { begun_by: self.begun_by.min(number), ..self }
+    }
+}
+
+/// The course of a waiting TTL through the changes of one entry.
+pub(super) struct LifeChanges {
+    life: WaitingLife,
+    /// The number of the entry.
+    number: u64,
+    /// Whether the value had a TTL before the entry.
+    had_ttl: bool,
+    /// Whether the entry removes its last element.
+    is_emptied: bool,
+    earlier: Effect,
+    effect: Option<Effect>,
+}
+
+impl LifeChanges {
+    pub(super) fn new(shown: &Shown, number: u64, is_emptied: bool) -> LifeChanges {
+        LifeChanges {
+            life: shown.life.continued_by(number),
+            number,
+            had_ttl: shown.deadline_ms.is_some(),
+            is_emptied,
+            earlier: shown.effect.clone().unwrap_or_default(),
+            effect: None,
+        }
+    }
+
+    /// Notes a change of the value. `end_after` turns a TTL into its end.
+    pub(super) fn apply(&mut self, change: &Action, end_after: impl Fn(u64) -> u64) {
+        let begins = self.life.begun_by == self.number;
+        let ends_ms = match *change {
+            Action::Typed(TypedAction::Expire { renew: false, .. }) if self.had_ttl && !begins => return,
+            Action::Typed(TypedAction::Expire { after_ms, renew, .. }) => {
+                if renew || self.life.end_ms.is_none() {
+                    self.life.end_ms = after_ms.map(&end_after);
+                    self.life.given_by = self.number;
+                }
+                after_ms.map(&end_after)
+            }
+            // The removal of the last element also ends the TTL.
+            Action::Typed(TypedAction::Remove(_)) => {
+                self.life.end_ms.take_if(|_| self.is_emptied);
+                None
+            }
+            // An addition changes the TTL only if it begins a new value.
+            _ if begins && self.effect.is_none() => None,
+            // The replay needs the end under which an addition was made.
+            _ if self.life.end_ms.is_some() => {
+                self.effect.get_or_insert_with(|| self.earlier.clone());
+                return;
+            }
+            _ => return,
+        };
+        let effect = self.effect.get_or_insert_with(|| self.earlier.next());
+        effect.replace(self.number, None);
+        effect.ends_ms = ends_ms;
+    }
+
+    /// Returns the effect of the entry on the TTL, if it has one.
+    pub(super) fn into_effect(self) -> Option<Effect> {
+        let mut effect = self.effect?;
+        effect.value = Some(frame::encode(&self.life));
+        Some(effect)
     }
 }
 

@@ -33,7 +33,7 @@ use crate::{
 pub(super) const WAITING: Stamp = Stamp { epoch: Epoch(u32::MAX), hlc: Hlc::MAX, node: NodeId(0) };
 
 /// The subject of a condition or a change.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Target {
     Key(Bytes),
     Element(Element),

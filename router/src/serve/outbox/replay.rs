@@ -26,8 +26,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     Outbox, intake, is_cut_off, mark_id,
-    rows::{self, Entry},
-    tickets, ttls,
+    rows::{self, Departure, Entry},
+    tickets,
+    ttls::{self, Timed},
 };
 use crate::{
     catalog::{NamespaceRecord, NamespaceState, View},
@@ -284,14 +285,15 @@ impl Drain<'_> {
         read().map_err(|error| error.at(self.cluster.config.me))
     }
 
-    async fn replay(&mut self, place: Place, mark: u64, mut entries: Vec<Entry>) -> Result<(), Error> {
+    async fn replay(&mut self, place: Place, mark: u64, entries: Vec<Entry>) -> Result<(), Error> {
         let cluster = self.cluster;
-        let has_ttls = ttls::end_before_new_value(cluster, &self.outbox.rows, &mut entries)
+        let entries = ttls::until_new_value(cluster, &self.outbox.rows, entries)
             .map_err(|error| error.at(cluster.config.me))?;
+        let has_ttls = entries.iter().any(Timed::has_ttl);
         let count = entries.len();
-        let first = entries.first().map(|entry| entry.number);
-        let bytes = entries.iter().map(Entry::size).sum();
-        let writes = self.prepare(entries)?;
+        let first = entries.first().map(|timed| timed.entry.number);
+        let bytes = entries.iter().map(|timed| timed.entry.size()).sum();
+        let writes = self.prepare(mark, entries)?;
         planted_bug!(self.cluster, ReplaysIgnoreMark, {
             self.send(place, mark, writes.clone(), bytes).await?;
             let again = writes.into_iter().map(|write| ReplayedWrite { attempt: None, ..write }).collect();
@@ -312,12 +314,13 @@ impl Drain<'_> {
     }
 
     /// Checks the permissions of entries again, and takes the time that they have waited off their TTLs.
-    fn prepare(&self, entries: Vec<Entry>) -> Result<Vec<ReplayedWrite>, Error> {
+    fn prepare(&self, mark: u64, entries: Vec<Timed>) -> Result<Vec<ReplayedWrite>, Error> {
         let cluster = self.cluster;
         let mut client = None;
         let mut revoked = BTreeMap::new();
         let mut writes = Vec::with_capacity(entries.len());
-        for mut entry in entries {
+        for timed in entries {
+            let entry = &timed.entry;
             client.take_if(|(client, _): &mut (Arc<duet_gate::ClientContext>, bool)| {
                 client.requester().who != entry.user
             });
@@ -346,7 +349,8 @@ impl Drain<'_> {
                 continue;
             }
 
-            ttls::shorten(cluster, &self.outbox.rows, &mut entry).map_err(|error| error.at(cluster.config.me))?;
+            let mut entry = ttls::shorten(cluster, &self.outbox.rows, mark, timed)
+                .map_err(|error| error.at(cluster.config.me))?;
             planted_bug!(cluster, ReplaysWithoutConditions, entry.terms = None);
             let otherwise = std::mem::take(&mut entry.intent.otherwise);
             writes.push(ReplayedWrite {
@@ -445,11 +449,12 @@ impl Drain<'_> {
             match refusal {
                 Some(refusal) => outbox.rows.refuse(&mut batch, entry, refusal, &mut totals),
                 None => {
-                    // The node has shown a write twice, or its wrong part. No event would undo that, so watchers must begin again.
+                    // The node has shown a write twice, or its wrong part. No event of the replica would undo that.
                     if self.copies.contains(&entry.number)
                         || outbox.rows.shows_otherwise(&**cluster.strong.store(), &entry).map_err(fault)?
                     {
-                        outbox.rows.note_dismissed(&mut batch, entry.number, true);
+                        let departure = Departure::new(&entry.intent, entry.deferred_ms, entry.namespace, true);
+                        outbox.rows.note_departure(&mut batch, entry.number, &departure);
                     }
                     outbox.rows.delete(&mut batch, &entry, &mut totals);
                 }

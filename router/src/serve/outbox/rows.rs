@@ -8,7 +8,7 @@
 //!   outbox/ k · name · id · epoch · target · number         the effect of the waiting entries on a key or an element
 //!   outbox/ r · name                                        the last number that a fresh write may have
 //!   outbox/ i · name · number                               the last ticket of the series that begins with this one
-//!   outbox/ d · name · number                               this write has left the list, not as it was shown: whether it has run
+//!   outbox/ d · name · number                               this write has left the list, not as it was shown
 //!   outbox/ x · name · time · number                        a note: a plain value of this waiting entry ends at this time
 //!   outbox/ c · name · fingerprint                          the certificates of a client whose entries wait
 //! ```
@@ -24,6 +24,7 @@ use duet_proto::{
     escape, frame, unescape,
 };
 use duet_store::{Batch, Family, StoreError, View, layout};
+use itertools::Itertools;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::overlay::{Effect, Target};
@@ -35,7 +36,7 @@ const PROPOSED: u8 = b'p';
 const EFFECT: u8 = b'k';
 const RESERVED: u8 = b'r';
 const ISSUED: u8 = b'i';
-const DISMISSED: u8 = b'd';
+const DEPARTED: u8 = b'd';
 const ENDING: u8 = b'x';
 const CERTIFICATES: u8 = b'c';
 
@@ -125,6 +126,37 @@ impl Entry {
         }
         Ok(entry)
     }
+}
+
+/// The note of a write that has left the list after a refusal, or has run otherwise than the node had shown it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Departure {
+    pub(super) has_run: bool,
+    deferred_ms: u64,
+    /// The namespace that had the name then.
+    namespace: NamespaceId,
+    /// Watchers may have seen its effects on these.
+    pub(super) targets: Vec<Target>,
+}
+
+impl Departure {
+    pub(super) fn new(intent: &Intent, deferred_ms: u64, namespace: NamespaceId, has_run: bool) -> Departure {
+        let targets = intent.all_changes().flat_map(Target::of_change);
+        let targets = targets.filter(|target| matches!(target, Target::Key(_) | Target::Element(_))).collect();
+        Departure { has_run, deferred_ms, namespace, targets }
+    }
+
+    /// Returns whether a restore has brought the refusal of this write back into a later namespace.
+    pub(super) fn is_undone_by(&self, copy: &DeferredWrite, namespace: NamespaceId) -> bool {
+        self.deferred_ms == copy.deferred_ms && self.namespace != namespace
+    }
+}
+
+/// The targets of one write, with the size of its row.
+pub(super) struct WriteTargets {
+    pub(super) number: u64,
+    pub(super) bytes: u64,
+    pub(super) targets: Vec<Target>,
 }
 
 /// The counts of an outbox.
@@ -277,19 +309,43 @@ impl Rows {
         series.map_or(Ok(false), |(key, last)| Ok(number <= decode(&key, &last)?))
     }
 
-    pub(super) fn note_dismissed(&self, batch: &mut Batch, number: u64, was_run_again: bool) {
-        put(batch, self.numbered_key(DISMISSED, number), &was_run_again);
+    pub(super) fn note_departure(&self, batch: &mut Batch, number: u64, departure: &Departure) {
+        put(batch, self.numbered_key(DEPARTED, number), departure);
     }
 
-    /// Returns whether a write has left the list without having run.
-    pub(super) fn was_dropped(&self, store: &dyn View, number: u64) -> Result<bool, StoreError> {
-        Ok(get(store, &self.numbered_key(DISMISSED, number))? == Some(false))
+    pub(super) fn departure(&self, store: &dyn View, number: u64) -> Result<Option<Departure>, StoreError> {
+        get(store, &self.numbered_key(DEPARTED, number))
     }
 
-    pub(super) fn has_dismissed(&self, store: &dyn View, numbers: RangeInclusive<u64>) -> Result<bool, StoreError> {
-        let from = self.numbered_key(DISMISSED, *numbers.start());
-        let to = layout::after_prefix(&self.numbered_key(DISMISSED, *numbers.end()));
-        Ok(!numbers.is_empty() && store.scan(Family::Node, &from, Some(&to))?.next().transpose()?.is_some())
+    /// Returns the numbers and the targets of all writes from a number on, except for those that have run as they were shown.
+    pub(super) fn targets<'a>(
+        &self,
+        store: &'a dyn View,
+        from: u64,
+    ) -> Result<impl Iterator<Item = Result<WriteTargets, StoreError>> + use<'a>, StoreError> {
+        let prefix = self.prefix(DEPARTED);
+        let rows =
+            store.scan(Family::Node, &self.numbered_key(DEPARTED, from), Some(&layout::after_prefix(&prefix)))?;
+        let departed = rows.map(|row| {
+            let (key, value) = row?;
+            let number = key.last_chunk().map_or(0, |number| u64::from_be_bytes(*number));
+            let targets = decode::<Departure>(&key, &value)?.targets;
+            Ok(WriteTargets { number, bytes: value.len() as u64, targets })
+        });
+        let listed = self.entries(store, from)?.map_ok(|entry| WriteTargets {
+            number: entry.number,
+            bytes: entry.size(),
+            targets: entry.targets().collect(),
+        });
+        let number = |write: &Result<WriteTargets, StoreError>| write.as_ref().map_or(0, |write| write.number);
+        Ok(listed.merge_by(departed, move |one, other| number(one) <= number(other)))
+    }
+
+    /// Returns `false` if the log has refused the part of a write that the node has shown.
+    pub(super) fn has_run_as_shown(&self, store: &dyn View, number: u64) -> Result<bool, StoreError> {
+        let Some(entry) = self.entry(store, number)? else { return Ok(self.departure(store, number)?.is_none()) };
+        let has_shown_otherwise = entry.terms.is_some_and(|terms| terms.failed.is_some());
+        Ok(entry.refusal.is_none() || has_shown_otherwise && entry.cause.otherwise_ran)
     }
 
     // Attempts.
@@ -381,7 +437,7 @@ impl Rows {
     /// Returns whether an entry has an effect that only the second part of its batch explains.
     pub(super) fn shows_otherwise(&self, store: &dyn View, entry: &Entry) -> Result<bool, StoreError> {
         for target in entry.intent.otherwise.iter().flat_map(Target::of_change) {
-            if store.get(Family::Node, &self.effect_key(entry.id(), &target.bytes(), entry.number))?.is_some()
+            if self.effect(store, entry, &target.bytes())?.is_some()
                 && !entry.intent.changes.iter().flat_map(Target::of_change).any(|other| other == target)
             {
                 return Ok(true);

@@ -21,7 +21,7 @@ use itertools::Itertools;
 
 use super::{
     Outbox, knows_terms, mark_id, replay,
-    rows::{self, Rows},
+    rows::{self, Departure, Rows},
 };
 use crate::{
     catalog::NamespaceRecord,
@@ -163,28 +163,32 @@ impl Tickets {
         let number = |write: &Listed| write.as_ref().map_or(0, |(_, write)| write.ticket.number);
         let own = own.transpose()?.into_iter().flatten().map(|write| (true, write));
         let both = own.merge_by(copied.map(|write| (false, write)), |one, other| number(&one.1) <= number(&other.1));
-        let is_foreign = |write: &Listed| !matches!(self.was_issued(store, number(write)), Ok(true));
-        page_of(
-            both.filter(|(is_own, write)| *is_own || is_foreign(write)).map(|(_, write)| write),
-            most,
-            only_refused,
-        )
+        let counts = |copy: &Listed| !copy.as_ref().is_ok_and(|(_, copy)| self.counts(store, copy) == Ok(false));
+        page_of(both.filter(|(is_own, write)| *is_own || counts(write)).map(|(_, write)| write), most, only_refused)
     }
 
     fn find(&self, store: &dyn View, number: u64) -> Result<OutboxPage, StoreError> {
-        if let Some(outbox) = &self.outbox {
-            if let Some(entry) = outbox.rows.entry(store, number)? {
-                return Ok(OutboxPage::of(vec![entry.listed(self.node)]));
-            }
-            if self.was_issued(store, number)? {
-                let was_dismissed = Some(outbox.rows.was_dropped(store, number)?);
-                return Ok(summary(PageSummary { was_dismissed, ..PageSummary::default() }));
-            }
+        if let Some(outbox) = &self.outbox
+            && let Some(entry) = outbox.rows.entry(store, number)?
+        {
+            return Ok(OutboxPage::of(vec![entry.listed(self.node)]));
         }
+
         let ticket = Ticket { node: self.node, number };
-        Ok(OutboxPage::of(Vec::from_iter(
-            self.first_copy(store, &refusal_keys(ticket, self.node))?.filter(|write| write.ticket == ticket),
-        )))
+        if let Some(copy) = self.first_copy(store, &refusal_keys(ticket, self.node))?
+            && copy.ticket == ticket
+            && self.counts(store, &copy)?
+        {
+            return Ok(OutboxPage::of(vec![copy]));
+        }
+
+        let mut was_dismissed = None;
+        if let Some(outbox) = &self.outbox
+            && outbox.rows.was_issued(store, number)?
+        {
+            was_dismissed = Some(outbox.rows.departure(store, number)?.is_some_and(|departure| !departure.has_run));
+        }
+        Ok(summary(PageSummary { was_dismissed, ..PageSummary::default() }))
     }
 
     fn owners(&self, store: &dyn View) -> Result<Vec<NodeId>, StoreError> {
@@ -206,8 +210,12 @@ impl Tickets {
         Ok(first.transpose()?.map(|(_, write)| write))
     }
 
-    fn was_issued(&self, store: &dyn View, number: u64) -> Result<bool, StoreError> {
-        self.outbox.as_ref().map_or(Ok(false), |outbox| outbox.rows.was_issued(store, number))
+    /// Returns whether the copy of a refusal tells its fate. The outbox knows better, unless a restore has undone a dismissal.
+    fn counts(&self, store: &dyn View, copy: &DeferredWrite) -> Result<bool, StoreError> {
+        let Some((outbox, record)) = self.outbox.as_ref().zip(self.record.as_ref()) else { return Ok(true) };
+        let number = copy.ticket.number;
+        Ok(!outbox.rows.was_issued(store, number)?
+            || outbox.rows.departure(store, number)?.is_some_and(|departure| departure.is_undone_by(copy, record.id)))
     }
 
     /// Deletes refused writes. Their copies go first: otherwise they would return to the list if this node were lost.
@@ -220,21 +228,26 @@ impl Tickets {
     ) -> Result<(), Error> {
         let fault = |error: StoreError| error.at(cluster.config.me);
         let store = &**cluster.strong.store();
-        let numbers = Vec::from_iter(writes.iter().map(|write| write.ticket.number));
         if let Some(record) = &self.record {
-            send_copies(cluster, name, record, self.node, numbers.iter().map(|number| (*number, None)).collect())
-                .await?;
+            let copies = writes.iter().map(|write| (write.ticket.number, None)).collect();
+            send_copies(cluster, name, record, self.node, copies).await?;
         }
 
         let Some(outbox) = &self.outbox else { return Ok(()) };
         let turn = outbox.turn.lock().await;
         let mut batch = Batch::new();
         let mut totals = outbox.totals();
-        for number in numbers {
-            if let Some(entry) = outbox.rows.entry(store, number).map_err(fault)? {
-                outbox.rows.delete(&mut batch, &entry, &mut totals);
-                outbox.rows.note_dismissed(&mut batch, number, was_run_again);
+        let namespace = self.record.as_ref().map(|record| record.id).unwrap_or_default();
+        for write in writes {
+            let number = write.ticket.number;
+            match outbox.rows.entry(store, number).map_err(fault)? {
+                Some(entry) => outbox.rows.delete(&mut batch, &entry, &mut totals),
+                // Another client has dismissed it meanwhile.
+                None if !self.counts(store, &write).map_err(fault)? => continue,
+                None => {}
             }
+            let departure = Departure::new(&write.intent, write.deferred_ms, namespace, was_run_again);
+            outbox.rows.note_departure(&mut batch, number, &departure);
         }
         outbox.write(cluster, batch, totals).map_err(fault)?;
         drop(turn);

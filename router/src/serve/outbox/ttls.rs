@@ -13,49 +13,64 @@ use super::{
 };
 use crate::cluster::Cluster;
 
-/// Ends a replay before an entry that follows the end of a typed value. All writes of a replay have one time, so the TTL of an
-/// earlier entry would also end the new value. Returns whether the replay has such TTLs.
-pub(super) fn end_before_new_value(
-    cluster: &Cluster,
-    rows: &Rows,
-    entries: &mut Vec<Entry>,
-) -> Result<bool, StoreError> {
-    planted_bug!(cluster, ReplaysSpanEnds, return Ok(false));
+/// An entry with the TTLs under which it has changed typed values.
+pub(super) struct Timed {
+    pub(super) entry: Entry,
+    lives: Vec<(Bytes, WaitingLife)>,
+}
+
+impl Timed {
+    /// Returns whether the entry has changed a typed value with a waiting TTL.
+    pub(super) fn has_ttl(&self) -> bool {
+        self.lives.iter().any(|(_, life)| life.end_ms.is_some())
+    }
+}
+
+/// Returns the entries for one replay. It ends before an entry that follows the end of a typed value: all writes of a replay have
+/// one time, so the TTL of an earlier entry would also end the new value.
+pub(super) fn until_new_value(cluster: &Cluster, rows: &Rows, entries: Vec<Entry>) -> Result<Vec<Timed>, StoreError> {
     let store = &**cluster.strong.store();
     let mut ending = BTreeSet::new();
-    for (at, entry) in entries.iter().enumerate() {
+    let mut timed = Vec::with_capacity(entries.len());
+    for entry in entries {
+        let mut lives = Vec::new();
         for key in typed_keys(entry.intent.all_changes()) {
-            let Some(effect) = rows.effect(store, entry, &row::life_key(&key))? else { continue };
-            let life = WaitingLife::of(&effect);
-            if life.begun_by == entry.number && ending.contains(&key) {
-                entries.truncate(at);
-                return Ok(true);
-            }
-            if life.end_ms.is_some() {
-                ending.insert(key);
-            }
+            let effect = rows.effect(store, &entry, &row::life_key(&key))?;
+            lives.extend(effect.map(|effect| (key, WaitingLife::of(&effect))));
         }
+
+        let mut begins_anew = lives.iter().any(|(key, life)| life.begun_by == entry.number && ending.contains(key));
+        planted_bug!(cluster, ReplaysSpanEnds, begins_anew = false);
+        if begins_anew {
+            break;
+        }
+        ending.extend(lives.iter().filter(|(_, life)| life.end_ms.is_some()).map(|(key, _)| key.clone()));
+        timed.push(Timed { entry, lives });
     }
-    Ok(!ending.is_empty())
+    Ok(timed)
 }
 
 /// Takes the time that an entry has waited off its TTLs. A put whose time is over only deletes the value that it has replaced.
-pub(super) fn shorten(cluster: &Cluster, rows: &Rows, entry: &mut Entry) -> Result<(), StoreError> {
+/// The entries up to `mark` are decided.
+pub(super) fn shorten(cluster: &Cluster, rows: &Rows, mark: u64, timed: Timed) -> Result<Entry, StoreError> {
+    let Timed { mut entry, lives } = timed;
     // An unconfirmed time must not end a value early.
-    let Some(now_ms) = cluster.clock.passed_ms().filter(|_| entry.is_time_confirmed) else { return Ok(()) };
+    let Some(now_ms) = cluster.clock.passed_ms().filter(|_| entry.is_time_confirmed) else { return Ok(entry) };
     let waited_ms = now_ms.saturating_sub(entry.deferred_ms);
 
     let store = &**cluster.strong.store();
     let mut renewed = BTreeSet::new();
     let mut ended = BTreeSet::new();
-    for key in typed_keys(entry.intent.all_changes()) {
-        let life = row::life_key(&key);
-        let Some(own) = rows.effect(store, entry, &life)?.as_ref().map(WaitingLife::of) else { continue };
-        let last = rows.effects(store, entry.id(), &life, entry.number)?.map(|[_, last]| WaitingLife::of(&last));
+    for (key, own) in lives {
+        let effects = rows.effects(store, entry.id(), &row::life_key(&key), entry.number)?;
+        let last = effects.map(|[_, last]| WaitingLife::of(&last));
         if last.is_some_and(|last| last.begun_by <= entry.number && last.end_ms != own.end_ms) {
             renewed.insert(key);
         } else if own.end_ms.is_some_and(|end_ms| end_ms <= now_ms) {
-            ended.insert(key);
+            // A TTL of the same replay ends this entry by itself. One that was refused must end nothing.
+            let mut has_run = own.given_by <= mark && rows.has_run_as_shown(store, own.given_by)?;
+            planted_bug!(cluster, RefusedTtlsEnd, has_run = true);
+            ended.extend(has_run.then_some(key));
         }
     }
 
@@ -70,8 +85,8 @@ pub(super) fn shorten(cluster: &Cluster, rows: &Rows, entry: &mut Entry) -> Resu
             _ => change.ttl_ms_mut().into_iter().for_each(|ms| *ms = ms.saturating_sub(waited_ms).max(1)),
         }
     }
-    end_again(entry, &ended);
-    Ok(())
+    end_again(&mut entry, &ended);
+    Ok(entry)
 }
 
 /// Lets an addition to a value that has ended also end. An earlier replay may have ended the value, so the addition

@@ -2,14 +2,17 @@
 //! and when its TTL is over.
 //!
 //! An ordinary watch of the replica runs beside that. Its cursor also carries a [`Position`] in the outbox.
+//!
+//! Only the log ends values, so a node that is cut off *assumes* their ends. The other side may have renewed a TTL. For a plain
+//! value, that is an event of the replica. For a typed value it is none, so its watcher begins again when the link is back.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use duet_proto::{
     Answer, Attributes, DataRequest, ElementChange, EpochId, Error, Hlc, KeyChange, NamespaceId, NodeId, Op, Outcome,
-    Stamp, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart, deferred::writer_of, limits, portion::PAGE_BYTES,
-    row,
+    Stamp, Watch, WatchCursor, WatchEvent, WatchPage, WatchStart, deferred::writer_of, limits, planted_bug,
+    portion::PAGE_BYTES, row,
 };
 use duet_store::{Family, StoreError, View, layout};
 use duet_typed::{Fault, Rows};
@@ -23,12 +26,17 @@ use super::{
     overlay::{Target, WAITING, error_of, local_read},
     rows::{Entry, Totals},
 };
-use crate::serve::{Serving, dispatch, watch::compacted};
+use crate::serve::{
+    Serving, dispatch,
+    watch::{compacted, has_contact},
+};
 
 /// Stands for the last entry that was returned, while the waiting writes follow the present entries of the replica.
 const REPLICA_DONE: &[u8] = &[u8::MAX; 8];
 /// The writers under which a cursor has its position. The cursor of a strong epoch has no other use for writers.
-const WRITERS: [NodeId; 3] = [NodeId(u32::MAX - 2), NodeId(u32::MAX - 1), NodeId(u32::MAX)];
+const WRITERS: [NodeId; 4] = [NodeId(u32::MAX - 3), NodeId(u32::MAX - 2), NodeId(u32::MAX - 1), NodeId(u32::MAX)];
+/// The pause between two looks at the link, while the fate of an end depends on it.
+const LINK_PAUSE_MS: u64 = 1000;
 
 /// What a watcher knows of an outbox.
 #[derive(Clone, Copy)]
@@ -39,14 +47,21 @@ struct Position {
     untold: u64,
     /// It knows of the TTLs that have ended before this time.
     unended_ms: u64,
+    /// Whether it was told of the end of a typed value that the log had not decided.
+    has_assumed_end: bool,
 }
 
 impl Position {
     fn of(cursor: &WatchCursor) -> Option<Position> {
-        let [(first, Hlc(undecided)), (second, Hlc(untold)), (third, Hlc(unended_ms))] = cursor.seen[..] else {
-            return None;
-        };
-        ([first, second, third] == WRITERS).then_some(Position { undecided, untold, unended_ms })
+        let seen =
+            <&[_; 4]>::try_from(&cursor.seen[..]).ok().filter(|seen| seen.map(|(writer, _)| writer) == WRITERS)?;
+        let [undecided, untold, unended_ms, has_assumed_end] = seen.map(|(_, Hlc(number))| number);
+        Some(Position { undecided, untold, unended_ms, has_assumed_end: has_assumed_end > 0 })
+    }
+
+    fn to_seen(self) -> Vec<(NodeId, Hlc)> {
+        let numbers = [self.undecided, self.untold, self.unended_ms, self.has_assumed_end.into()];
+        WRITERS.into_iter().zip(numbers.map(Hlc)).collect()
     }
 
     fn is_behind(self, totals: Totals) -> bool {
@@ -86,14 +101,25 @@ pub(super) async fn answer(
     let totals = outbox.totals();
     let untold = if watch.start == WatchStart::Now { totals.last + 1 } else { totals.first };
     let unended_ms = if begins { 0 } else { cluster.clock.now_ms() };
-    let mut position = position.unwrap_or(Position { undecided: totals.first, untold, unended_ms });
+    let mut position =
+        position.unwrap_or(Position { undecided: totals.first, untold, unended_ms, has_assumed_end: false });
+    let is_settled = || {
+        let is_linked = cluster.view().by_id(namespace).is_some_and(|(_, record)| has_contact(cluster, record));
+        is_linked && outbox.totals().waiting == 0
+    };
+    planted_bug!(cluster, AssumedEndsStay, position.has_assumed_end = false);
+    if position.has_assumed_end && is_settled() {
+        return Err(compacted("a counter, a set or a map has ended during an outage, and may have been renewed"));
+    }
+
     let fault = |fault| error_of(cluster, fault);
     let next_end = endings(&outbox, &**cluster.strong.store(), namespace, position.unended_ms).map_err(fault)?.next();
-    if let Some(Ok((end_ms, _))) = next_end
-        && let Some(now_ms) = cluster.clock.passed_ms()
-    {
-        watch.hold_ms = watch.hold_ms.min(end_ms.saturating_sub(now_ms).try_into().unwrap_or(u32::MAX));
+    let next_end_ms = next_end.and_then(Result::ok).map(|(end_ms, _)| end_ms);
+    let mut hold_ms = if position.has_assumed_end { LINK_PAUSE_MS } else { u64::MAX };
+    if let Some((end_ms, now_ms)) = next_end_ms.zip(cluster.clock.passed_ms()) {
+        hold_ms = hold_ms.min(end_ms.saturating_sub(now_ms) + if is_settled() { LINK_PAUSE_MS } else { 0 });
     }
+    watch.hold_ms = watch.hold_ms.min(hold_ms.try_into().unwrap_or(u32::MAX));
     let has_types = matches!(request.op, Op::WatchAll(_));
     let of_replica = async |hold_ms| {
         let watch = Box::new(Watch { hold_ms, ..watch.clone() });
@@ -126,7 +152,17 @@ pub(super) async fn answer(
     if page.next.scanned.is_none() {
         targets = news(&outbox, &*store, totals, &mut position).map_err(fault)?;
         let now_ms = cluster.clock.passed_ms().unwrap_or(0);
-        let has_more = add_ended(&outbox, &*store, id, now_ms, &mut position, &mut targets).map_err(fault)?;
+        let mut has_more = false;
+        if is_settled() {
+            // The log ends these values. If the link drops first, the next request continues with the first of them.
+            let first = endings(&outbox, &*store, namespace, position.unended_ms).map_err(fault)?.next();
+            let first_ms = first.and_then(Result::ok).map_or(now_ms, |(end_ms, _)| end_ms.min(now_ms));
+            position.unended_ms = position.unended_ms.max(first_ms);
+        } else {
+            has_more = add_ended(&outbox, &*store, id, now_ms, &mut position, &mut targets).map_err(fault)?;
+            position.has_assumed_end |= has_types
+                && targets.iter().any(|target| matches!(target, Target::Life(key) if watch.range.contains(key)));
+        }
         if begins && (has_more || position.is_behind(totals)) {
             page.next.scanned = Some(Bytes::from_static(REPLICA_DONE));
         }
@@ -140,8 +176,7 @@ pub(super) async fn answer(
         // The next page may have further outdated events.
         position.undecided = position.undecided.min(position.untold - 1);
     }
-    page.next.seen =
-        WRITERS.into_iter().zip([position.undecided, position.untold, position.unended_ms].map(Hlc)).collect();
+    page.next.seen = position.to_seen();
     Ok(answer)
 }
 
@@ -153,24 +188,20 @@ fn news(
     position: &mut Position,
 ) -> Result<BTreeSet<Target>, Fault> {
     let decided = position.undecided..totals.first.min(position.untold);
-    if !decided.is_empty() && outbox.rows.has_dismissed(store, decided.start..=decided.end - 1)? {
-        return Err(compacted("a deferred write has ended otherwise than shown, and has left the list").into());
-    }
-
     let mut targets = BTreeSet::new();
     let mut bytes = 0;
     // Returns the number at which the page is full.
     let mut collect = |from, to| -> Result<u64, Fault> {
-        for entry in outbox.rows.entries(store, from)? {
-            let entry = entry?;
-            if entry.number >= to
+        for write in outbox.rows.targets(store, from)? {
+            let write = write?;
+            if write.number >= to
                 || bytes >= PAGE_BYTES.get() as u64
                 || targets.len() >= limits::SCAN_ENTRIES as usize
             {
-                return Ok(entry.number.min(to));
+                return Ok(write.number.min(to));
             }
-            bytes += entry.size();
-            targets.extend(entry.targets());
+            bytes += write.bytes;
+            targets.extend(write.targets.into_iter().filter(|target| !matches!(target, Target::Life(_))));
         }
         Ok(to)
     };
@@ -205,6 +236,7 @@ fn endings<'a>(
 }
 
 /// Adds the targets whose TTL is over, because the log of a node that is cut off ends none. Returns whether more are left.
+/// For a typed value, these are its TTL and its elements.
 fn add_ended(
     outbox: &Outbox,
     store: &dyn View,
@@ -225,16 +257,22 @@ fn add_ended(
         match ending {
             Ending::Entry(number) => {
                 for target in outbox.rows.entry(store, number)?.iter().flat_map(Entry::targets) {
-                    // A later write may have renewed the TTL.
-                    if let Target::Life(key) = &target
-                        && WaitingLife::read(source, key, number.saturating_sub(1), Some(now_ms))?.begun_by > number
-                    {
+                    if let Target::Life(key) = &target {
+                        // A later write may have renewed the TTL.
+                        if WaitingLife::read(source, key, number.saturating_sub(1), Some(now_ms))?.begun_by <= number
+                        {
+                            continue;
+                        }
                         lives::add_elements(source, key, targets)?;
                     }
                     targets.insert(target);
                 }
             }
-            Ending::Row(key) if row::is_life(&key) => lives::add_elements(source, &row::owner(&key), targets)?,
+            Ending::Row(key) if row::is_life(&key) => {
+                let key = Bytes::from(row::owner(&key).into_owned());
+                lives::add_elements(source, &key, targets)?;
+                targets.insert(Target::Life(key));
+            }
             Ending::Row(key) => targets.extend(row::is_plain(&key).then_some(Target::Key(key))),
         }
     }

@@ -249,9 +249,10 @@ pub fn run_rivals(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         for round in 0..3 {
             write_on_both_sides(&mut sites, round, &mut rng).await?;
         }
+        outlive_ttls(&mut sites).await?;
         turn_the_setting_off(&mut sites).await?;
+        restore_a_refusal(&mut sites).await?;
 
-        sites.run.admin.change_settings("stock", SettingsChange::default().deferred(true)).await.map_err(text)?;
         sites.drop_link().await;
         let Ok(Submitted::Deferred(ticket)) = sites.till.batch().add("new", 1).run_or_defer().await else {
             return Err("the site does not defer a write".into());
@@ -340,6 +341,56 @@ async fn write_on_both_sides(sites: &mut Sites, round: u32, rng: &mut ChaCha8Rng
     }
     let sum = until(async || sites.office.counter(cart.clone()).get().await.map_err(text)).await?;
     check(sum >= Some(100), "an old TTL has ended a value that its node had not seen")
+}
+
+/// Lets two typed values end at the site, although the log keeps them: the office renews one, and refuses the TTL of the other.
+async fn outlive_ttls(sites: &mut Sites) -> Result<(), String> {
+    let Sites { till, office, .. } = &*sites;
+    let [till, office] = [till.clone(), office.clone()];
+    until(async || {
+        office.batch().add_member("kept/cart", "tea").expire("kept/cart", 2 * NOTICE).run().await.map_err(text)
+    })
+    .await?;
+    let mirror = till.with_deferred().mirror("kept/").await.map_err(text)?;
+    sites.drop_link().await;
+    until(async || office.batch().expire("kept/cart", HOUR).put("price", "office").run().await.map_err(text)).await?;
+
+    let refused = till.batch().put("price", "site").add("kept/calls", 1).expire("kept/calls", NOTICE / 2);
+    drop(refused.run_or_defer().await.map_err(text)?);
+    // The last additions run in a later replay than the TTL.
+    for _ in 0..5 {
+        let addition = till.batch().add("kept/calls", 1).put("large", "x".repeat(300_000));
+        drop(addition.run_or_defer().await.map_err(text)?);
+    }
+    sleep(NOTICE).await;
+    let sizes = || ["kept/cart", "kept/calls"].map(|key| mirror.items(key).len());
+    check(sizes() == [0, 0], "a mirror keeps a typed value whose TTL is over")?;
+
+    sites.set_link(true);
+    drained(&sites.run.client.namespace("stock").map_err(text)?).await?;
+    sleep(NOTICE).await;
+    let calls = until(async || office.counter("kept/calls").get().await.map_err(text)).await?;
+    check(calls == Some(5), &format!("a refused TTL has ended booked additions: {calls:?}"))?;
+    check(sizes() == [1, 1], "a mirror lacks a typed value that has not ended")
+}
+
+/// Restores the namespace as it was before a refused write ran again. The write must be refused once more.
+async fn restore_a_refusal(sites: &mut Sites) -> Result<(), String> {
+    sites.run.admin.change_settings("stock", SettingsChange::default().deferred(true)).await.map_err(text)?;
+    let stock = sites.run.client.namespace("stock").map_err(text)?;
+    let write = drained(&stock).await?.pop().ok_or("no write was refused")?;
+    let saved = Saved::take(&sites.run.client).await?;
+    let has_fate = async |expected| {
+        let fate = stock.fate(write.ticket).await.map_err(text)?;
+        check(fate.as_ref().map(Fate::code) == Some(expected), &format!("a write is {fate:?}, and not {expected}"))
+    };
+
+    stock.run_again(&write).await.map_err(text)?;
+    has_fate("booked").await?;
+    until(async || saved.replace(&sites.run.client).await).await?;
+    until(async || has_fate("refused").await).await?;
+    until(async || stock.dismiss_deferred(write.ticket).await.map_err(text)).await?;
+    has_fate("dismissed").await
 }
 
 /// The first committed sum after the outage must include all tickets.
