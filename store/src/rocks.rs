@@ -13,6 +13,8 @@ mod cold;
 mod ingest;
 mod log_ends;
 mod reclaim;
+mod scan;
+mod sparse;
 mod table_format;
 mod tuning;
 mod watermark;
@@ -38,14 +40,16 @@ use bytes::Bytes;
 use duet_proto::NamespaceId;
 use parking_lot::Mutex;
 use rocksdb::{
-    Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBIterator, DBRecoveryMode, ErrorKind,
-    IteratorMode, LiveFile, Options, ReadOptions, WriteBatch, WriteOptions, properties,
+    Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, ErrorKind, LiveFile, Options,
+    WriteBatch, WriteOptions, properties,
 };
 use self_cell::self_cell;
 
 use self::{
     cold::{Cold, in_memory},
     reclaim::Reclaimer,
+    scan::Source,
+    sparse::{Direction, SparseRanges},
     tuning::{SMALL_VALUES, STALLS_AT, Tuner},
     watermark::Watermark,
 };
@@ -98,6 +102,7 @@ pub struct RocksStore {
     path: PathBuf,
     row_cache: Arc<RowCache>,
     cold: Arc<Cold>,
+    sparse: Arc<Mutex<SparseRanges>>,
 
     /// Whether writes must wait, because compaction is behind.
     writes_wait: AtomicBool,
@@ -161,6 +166,7 @@ impl RocksStore {
             path: path.to_owned(),
             row_cache: Arc::new(RowCache::new(options.cache_bytes / 4 * 3)),
             cold: Arc::default(),
+            sparse: Arc::default(),
 
             writes_wait: AtomicBool::new(false),
             opened: recovered,
@@ -199,7 +205,10 @@ impl RocksStore {
         let mut options = WriteOptions::default();
         options.set_no_slowdown(!may_wait);
         let latest = || self.db.latest_sequence_number();
-        match self.row_cache.write(batch, latest, || self.db.write_opt(raw, &options)) {
+        let write = self.sparse.lock().begin_write(batch);
+        let written = self.row_cache.write(batch, latest, || self.db.write_opt(raw, &options));
+        self.sparse.lock().end_write(write, batch, written.is_ok().then(latest));
+        match written {
             Ok(()) => Ok(true),
             Err(error) if !may_wait && error.kind() == ErrorKind::Incomplete => Ok(false),
             Err(error) => Err(self.poison_with(failure("a write failed", &error))),
@@ -215,6 +224,10 @@ impl RocksStore {
                 self.merge_tables(range);
             }
         }
+    }
+
+    fn source(&self) -> Source<'_> {
+        Source { db: &self.db, sparse: &self.sparse, snapshot: None }
     }
 
     fn slows_writes(&self) -> bool {
@@ -288,17 +301,15 @@ impl View for RocksStore {
     }
 
     fn scan(&self, family: Family, from: &[u8], to: Option<&[u8]>) -> Result<Scan<'_>, StoreError> {
-        let options = range_options(from, to);
-        Ok(entries(self.db.iterator_cf_opt(handle(&self.db, family)?, options, IteratorMode::Start)))
+        self.source().scan(family, from, to, Direction::Forward)
     }
 
     fn scan_reverse(&self, family: Family, from: &[u8], to: Option<&[u8]>) -> Result<Scan<'_>, StoreError> {
-        let options = range_options(from, to);
-        Ok(entries(self.db.iterator_cf_opt(handle(&self.db, family)?, options, IteratorMode::End)))
+        self.source().scan(family, from, to, Direction::Reverse)
     }
 
     fn visit(&self, family: Family, from: &[u8], to: &[u8], visitor: Visitor<'_>) -> Result<(), StoreError> {
-        visit(self.db.raw_iterator_cf_opt(handle(&self.db, family)?, range_options(from, Some(to))), visitor)
+        self.source().visit(family, from, to, visitor)
     }
 
     fn warm(&self, namespace: NamespaceId, keys: &mut dyn Iterator<Item = &Bytes>) {
@@ -355,7 +366,11 @@ impl Store for RocksStore {
     }
 
     fn ingest(&self, batch: Batch) -> Batch {
-        self.ingester.ingest(&self.db, batch)
+        let listed = batch.clone();
+        let write = self.sparse.lock().begin_write(&listed);
+        let rest = self.ingester.ingest(&self.db, batch);
+        self.sparse.lock().end_write(write, &listed, None);
+        rest
     }
 
     fn opened(&self) -> u64 {
@@ -383,7 +398,8 @@ impl Store for RocksStore {
     fn snapshot(&self) -> Arc<dyn Snapshot> {
         let snapshot = OwnedSnapshot::new(self.db.clone(), |db| db.snapshot());
         let at = snapshot.borrow_dependent().sequence_number();
-        Arc::new(RocksSnapshot { snapshot, at, row_cache: self.row_cache.clone(), cold: self.cold.clone() })
+        let sparse = self.sparse.clone();
+        Arc::new(RocksSnapshot { snapshot, at, row_cache: self.row_cache.clone(), cold: self.cold.clone(), sparse })
     }
 
     fn free_space(&self) -> Result<u64, StoreError> {
@@ -476,6 +492,17 @@ struct RocksSnapshot {
     at: u64,
     row_cache: Arc<RowCache>,
     cold: Arc<Cold>,
+    sparse: Arc<Mutex<SparseRanges>>,
+}
+
+impl RocksSnapshot {
+    fn source(&self) -> Source<'_> {
+        Source {
+            db: self.snapshot.borrow_owner(),
+            sparse: &self.sparse,
+            snapshot: Some(self.snapshot.borrow_dependent()),
+        }
+    }
 }
 
 impl View for RocksSnapshot {
@@ -490,20 +517,15 @@ impl View for RocksSnapshot {
     }
 
     fn scan(&self, family: Family, from: &[u8], to: Option<&[u8]>) -> Result<Scan<'_>, StoreError> {
-        let handle = handle(self.snapshot.borrow_owner(), family)?;
-        let options = range_options(from, to);
-        Ok(entries(self.snapshot.borrow_dependent().iterator_cf_opt(handle, options, IteratorMode::Start)))
+        self.source().scan(family, from, to, Direction::Forward)
     }
 
     fn scan_reverse(&self, family: Family, from: &[u8], to: Option<&[u8]>) -> Result<Scan<'_>, StoreError> {
-        let handle = handle(self.snapshot.borrow_owner(), family)?;
-        let options = range_options(from, to);
-        Ok(entries(self.snapshot.borrow_dependent().iterator_cf_opt(handle, options, IteratorMode::End)))
+        self.source().scan(family, from, to, Direction::Reverse)
     }
 
     fn visit(&self, family: Family, from: &[u8], to: &[u8], visitor: Visitor<'_>) -> Result<(), StoreError> {
-        let handle = handle(self.snapshot.borrow_owner(), family)?;
-        visit(self.snapshot.borrow_dependent().raw_iterator_cf_opt(handle, range_options(from, Some(to))), visitor)
+        self.source().visit(family, from, to, visitor)
     }
 
     fn warm(&self, namespace: NamespaceId, keys: &mut dyn Iterator<Item = &Bytes>) {
@@ -518,31 +540,6 @@ impl View for RocksSnapshot {
 fn handle(db: &DB, family: Family) -> Result<&ColumnFamily, StoreError> {
     db.cf_handle(family.name())
         .ok_or_else(|| StoreError::corrupt(format!("the column family {} is missing", family.name())))
-}
-
-fn range_options(from: &[u8], to: Option<&[u8]>) -> ReadOptions {
-    let mut options = ReadOptions::default();
-    options.set_iterate_lower_bound(from);
-    if let Some(to) = to {
-        // Crossed bounds are undefined in RocksDB. Here they are an empty range.
-        options.set_iterate_upper_bound(to.max(from));
-    }
-    options
-}
-
-fn entries<'a>(raw: DBIterator<'a>) -> Scan<'a> {
-    Box::new(raw.map(|entry| {
-        let (key, value) = entry.map_err(|e| failure("a scan failed", &e))?;
-        Ok((Bytes::from(key), Bytes::from(value)))
-    }))
-}
-
-fn visit(mut rows: rocksdb::DBRawIterator<'_>, visitor: Visitor<'_>) -> Result<(), StoreError> {
-    rows.seek_to_first();
-    while rows.item().is_some_and(|(key, value)| visitor(key, value)) {
-        rows.next();
-    }
-    rows.status().map_err(|e| failure("a scan failed", &e))
 }
 
 /// Checks that the processor has the instructions for checksums that a release uses (`make
