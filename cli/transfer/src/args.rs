@@ -54,7 +54,7 @@ pub struct Import {
     #[arg(long, value_name = "FILE")]
     pub state: Option<PathBuf>,
     /// Number of records to write at the same time
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=8192))]
+    #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u32).range(1..=8192))]
     pub concurrency: u32,
 }
 
@@ -165,7 +165,7 @@ pub struct Restore {
     /// Namespaces to restore [default: all]
     pub namespaces: Vec<NamespaceName>,
     /// Number of records to write at the same time
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=8192))]
+    #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u32).range(1..=8192))]
     pub concurrency: u32,
     /// Write into namespaces that already contain data without asking
     #[arg(short, long)]

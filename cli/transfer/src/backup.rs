@@ -1,7 +1,7 @@
 //! `duet backup`: writes each namespace into a file, and a list with the settings of all
 //! namespaces.
 
-use std::{fs, path::Path, time::Duration};
+use std::{collections::HashMap, fs, path::Path, time::Duration};
 
 use duet_client::{Client, ClientError, DefaultQuota, EachNode};
 use duet_command::{
@@ -17,6 +17,7 @@ use duet_proto::{
 };
 use duet_report::text::some_of;
 use duet_routing::Routed;
+use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -34,6 +35,8 @@ pub(super) const LIST: &str = "backup.json";
 pub(super) const RIGHTS: &str = "rights.json";
 /// The time that a backup with `--local` waits for a setting, which needs a majority.
 const LOCAL_PATIENCE: Duration = Duration::from_secs(2);
+/// The number of namespaces that are read at a time. A small one takes six round trips, and little else.
+const AT_ONCE: usize = 8;
 
 /// The contents of a backup.
 #[derive(Debug, Serialize, Deserialize)]
@@ -127,29 +130,34 @@ pub async fn run(client: &Client, args: &Backup, printer: Printer) -> Result<(),
     let storage =
         setting(args, &NamespaceName::system(), "disk quotas", from_nodes(node, client.storage(None))).await?;
     list.default_quotas = setting(args, &NamespaceName::system(), "default quotas", admin.default_quotas()).await?;
-    let mut gaps = Vec::new();
-    for info in &all {
-        let disk_quota = storage.iter().filter(|of| of.namespace == info.name).find_map(|of| of.quota);
-        let terms = usage.iter().find(|usage| usage.namespace == info.name).map(|usage| usage.terms);
+    let disk_quotas = HashMap::<_, _>::from_iter(storage.iter().filter_map(|of| Some((&of.namespace, of.quota?))));
+    let terms = HashMap::<_, _>::from_iter(usage.iter().map(|usage| (&usage.namespace, usage.terms)));
+    let keep_one = async |info: &NamespaceInfo| {
+        let mut gaps = Vec::new();
         let safeguards = setting(args, &info.name, "pin", admin.safeguards(info.name.as_str())).await?;
         if safeguards.restoring {
             gaps.push(format!("{} is left out, because it is being restored and may lack records", info.name));
-            continue;
+            return Ok::<_, Failure>((None, gaps));
         }
-        let closed = is_closed(&tables, &info.name);
-        let pinned = safeguards.pinned;
         let settings = async { admin.settings(info.name.as_str()).await.map(Some) };
         let settings = setting(args, &info.name, "protection", settings).await?;
-        list.namespaces.push(BackedUpNamespace {
-            terms,
-            disk_quota,
-            closed,
-            pinned,
+        let kept = BackedUpNamespace {
+            terms: terms.get(&info.name).copied(),
+            disk_quota: disk_quotas.get(&info.name).copied(),
+            closed: is_closed(&tables, &info.name),
+            pinned: safeguards.pinned,
             protected: settings.as_ref().is_some_and(|settings| settings.protected),
             one_copy: settings.as_ref().is_some_and(|settings| settings.one_copy),
             deferred: settings.is_some_and(|settings| settings.deferred),
             ..keep(client, args, info, node, &mut gaps).await?
-        });
+        };
+        Ok((Some(kept), gaps))
+    };
+    let mut gaps = Vec::new();
+    let mut kept = stream::iter(Vec::from_iter(all.iter().map(|info| Box::pin(keep_one(info))))).buffered(AT_ONCE);
+    while let Some((namespace, own_gaps)) = kept.try_next().await? {
+        list.namespaces.extend(namespace);
+        gaps.extend(own_gaps);
     }
     let text = serde_json::to_vec_pretty(&list).map_err(|error| Failure::failed(error.to_string()))?;
     replace(&args.dir.join(LIST), &text)?;

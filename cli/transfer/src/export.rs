@@ -277,6 +277,9 @@ async fn write_records(
     Ok(done)
 }
 
+/// Higher levels take several times as long, and save only a few percent.
+const GZIP_LEVEL: u32 = 2;
+
 /// The text of an export on its way to a file.
 enum Out<'a> {
     Plain(BufWriter<&'a File>),
@@ -286,7 +289,7 @@ enum Out<'a> {
 impl<'a> Out<'a> {
     fn new(to: &'a File, gzip: bool) -> Out<'a> {
         let to = BufWriter::with_capacity(1 << 18, to);
-        if gzip { Out::Gzip(GzEncoder::new(to, Compression::default())) } else { Out::Plain(to) }
+        if gzip { Out::Gzip(GzEncoder::new(to, Compression::new(GZIP_LEVEL))) } else { Out::Plain(to) }
     }
 
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {

@@ -58,6 +58,12 @@ impl Record {
         Record { name, value, expires_ms: None, may_expire_early: false, lease: None }
     }
 
+    /// Returns the bytes of its name and its value.
+    pub(crate) fn bytes(&self) -> usize {
+        let element = if let Name::Element(element) = &self.name { element.name.len() } else { 0 };
+        self.name.key().len() + element + self.value.len()
+    }
+
     /// Adds the expiry time from an answer.
     fn expiring(self, expires_ms: Option<u64>, answer: &Meta) -> Record {
         Record { expires_ms, may_expire_early: expires_ms.is_some() && answer.has_provisional, ..self }

@@ -9,11 +9,10 @@ use std::{
 use bytes::Bytes;
 use duet_client::{ActionResult, ClientError, Namespace};
 use duet_command::entries::Listing;
-use duet_proto::{Action, Element, Error, Expiry, KeyRange, Kind, Op, Outcome, TypedAction, number};
-use duet_routing::Routed;
+use duet_proto::{Action, Element, Error, Expiry, KeyRange, Kind, TypedAction, number};
 use tokio::sync::OnceCell;
 
-use super::{Name, Record, fingerprint};
+use super::{Name, Record, batches::SharedBatches, fingerprint};
 
 /// The number of names that are remembered in place of reads. An endless pipe must not fill the memory.
 const REMEMBERED: usize = 4_000_000;
@@ -37,6 +36,7 @@ pub(super) enum Effect {
 /// The reader of present values.
 pub(super) struct Comparer {
     namespace: Namespace,
+    batches: SharedBatches,
     /// Whether the namespace may have a counter, a set or a map.
     pub(super) has_typed: bool,
     /// The names of the earlier records, if the namespace had none of the file's names. Only these need a read.
@@ -56,6 +56,7 @@ impl Comparer {
     pub(super) async fn new(namespace: &Namespace, all_new: bool) -> Comparer {
         Comparer {
             namespace: namespace.clone(),
+            batches: SharedBatches::new(namespace),
             has_typed: !all_new && has_typed(namespace, KeyRange::all()).await.unwrap_or(true),
             written: Mutex::new(all_new.then(HashSet::new)),
             shortened: Mutex::default(),
@@ -67,7 +68,8 @@ impl Comparer {
         if self.is_certainly_new(&record.name) {
             return Ok(Effect::Adds);
         }
-        match self.compare(record, ttl).await {
+        // Most records are new. Without the box, each of them would have room for a comparison.
+        match Box::pin(self.compare(record, ttl)).await {
             Err(ClientError::Cluster(Error::WrongType { .. })) => Ok(Effect::Clashes),
             Err(ClientError::Cluster(Error::Denied(_))) => Ok(Effect::Unknown),
             effect => effect,
@@ -86,10 +88,9 @@ impl Comparer {
         let is_same = match &record.name {
             Name::Key(key) => {
                 let range = KeyRange::key(key.clone());
-                let Some(present) =
-                    self.read(Action::Read { range: range.clone(), limit: 1, keys_only: false }).await?
-                else {
-                    let clashes = self.has_typed && has_typed(&self.namespace, range).await?;
+                let read = Action::Read { range: range.clone(), limit: 1, keys_only: false };
+                let Some(present) = self.read(read, record.bytes()).await? else {
+                    let clashes = self.has_typed && self.batches.alone(has_typed(&self.namespace, range)).await?;
                     return Ok(if clashes { Effect::Clashes } else { Effect::Adds });
                 };
                 let loses_ttl = present.expiry.is_some() && left.is_none() && record.lease.is_none();
@@ -97,8 +98,8 @@ impl Comparer {
             }
             Name::Element(element) if self.shortens(element, left).await? => false,
             Name::Element(element) => {
-                let Some(Present { value, .. }) = self.read(Action::Typed(TypedAction::Get(element.clone()))).await?
-                else {
+                let read = Action::Typed(TypedAction::Get(element.clone()));
+                let Some(Present { value, .. }) = self.read(read, record.bytes()).await? else {
                     return Ok(Effect::Adds);
                 };
                 value == record.value || element.kind == Kind::Counter && number(&value) == number(&record.value)
@@ -117,7 +118,7 @@ impl Comparer {
         });
         let Some(once) = once else { return Ok(false) };
         let first = TypedAction::List { from: Element { name: Bytes::new(), ..element.clone() }, limit: 1 };
-        let judge = async || match self.read(Action::Typed(first)).await? {
+        let judge = async || match self.read(Action::Typed(first), element.key.len()).await? {
             Some(present) => self.ends_later(&present, left).await,
             None => Ok(false),
         };
@@ -138,10 +139,10 @@ impl Comparer {
         written.as_mut().is_some_and(|names| names.insert(fingerprint(name)))
     }
 
-    async fn read(&self, action: Action) -> Result<Option<Present>, ClientError> {
-        let answer = self.namespace.routing().run(Op::Batch { actions: vec![action] }).await?;
-        let Outcome::Batch(mut batch) = answer.outcome else { return Ok(None) };
-        let Some(ActionResult::Read { mut entries, attributes, .. }) = batch.results.pop() else { return Ok(None) };
+    /// Reads the present value of a record of `bytes`.
+    async fn read(&self, action: Action, bytes: usize) -> Result<Option<Present>, ClientError> {
+        let result = self.batches.run(vec![action], bytes).await?;
+        let Some(ActionResult::Read { mut entries, attributes, .. }) = result else { return Ok(None) };
         let expiry = attributes.first().and_then(|(_, attributes)| attributes.expiry);
         Ok(entries.pop().map(|entry| Present { value: entry.value, expiry }))
     }

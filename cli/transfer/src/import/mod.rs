@@ -9,6 +9,7 @@
 //! `--state`, are written as they are read: a pipe can be endless, and an import with a state
 //! continues after its fault.
 
+mod batches;
 mod csv;
 mod effect;
 mod env;
@@ -19,7 +20,6 @@ mod form;
 mod input;
 mod json;
 mod properties;
-mod puts;
 mod question;
 mod rows;
 mod state;
@@ -212,8 +212,8 @@ pub async fn import_file(client: &Client, args: &Import, trust: Trust) -> Result
     let revision = if is_etcd { continuity::revision(&namespace).await.ok().flatten() } else { None };
     let elements = if trust == Trust::Own { Elements::Restore } else { Elements::Set };
     let target = Target {
+        batches: batches::SharedBatches::new(&namespace),
         namespace,
-        puts: puts::SharedPuts::new(),
         elements,
         has_leases: revision.is_some(),
         is_restore: trust == Trust::Own,
@@ -568,9 +568,9 @@ fn read_ahead(plan: Plan, progress: Option<&Progress>) -> mpsc::Receiver<Result<
     let progress = progress.cloned();
     spawn_blocking(move || {
         let result = plan.read(progress.as_ref(), &mut |found| {
-            let bytes = (found.record.name.key().len() + found.record.value.len()).min(AHEAD);
-            let room = runtime.block_on(room.clone().acquire_many_owned(bytes as u32));
-            to.blocking_send(Ok((found, room.ok()))).map_err(|_| Halt::Enough)
+            let bytes = found.record.bytes().min(AHEAD);
+            let send = async { to.send(Ok((found, room.clone().acquire_many_owned(bytes as u32).await.ok()))).await };
+            runtime.block_on(send).map_err(|_| Halt::Enough)
         });
         if let Err(failure) = result {
             // The writer has stopped if it takes no more.

@@ -25,9 +25,9 @@ use tokio::{
 
 use super::{
     Ahead, Found, Imported, Name, Record, TextPosition,
+    batches::SharedBatches,
     effect::{Comparer, Effect},
     fault::named,
-    puts::SharedPuts,
     state::Progress,
 };
 use crate::args::Import;
@@ -57,7 +57,7 @@ pub(super) struct Writer<'a> {
 /// The namespace of an import, and how records are written there.
 pub(super) struct Target {
     pub(super) namespace: Namespace,
-    pub(super) puts: SharedPuts,
+    pub(super) batches: SharedBatches,
     pub(super) elements: Elements,
     /// Whether the namespace is strong. An eventual one knows a lease only by its values.
     pub(super) has_leases: bool,
@@ -112,28 +112,29 @@ impl Target {
 
     /// Writes a record, unless its end has passed. Returns whether it did.
     async fn write(&self, record: Record, ttl: Option<Duration>) -> Result<bool, ClientError> {
+        let bytes = record.bytes();
         let Record { name, value, expires_ms, lease, .. } = record;
-        let namespace = &self.namespace;
         if let Some((id, ttl_ms)) = lease {
-            return self.write_leased(name.key().clone(), value, id, ttl_ms).await.map(|()| true);
+            return self.batches.alone(self.write_leased(name.key().clone(), value, id, ttl_ms)).await.map(|()| true);
         }
         let left = match expires_ms {
-            Some(at_ms) => Some(namespace.time_until(at_ms).await?),
+            Some(at_ms) => Some(self.namespace.time_until(at_ms).await?),
             None => ttl,
         };
-        match (name, left) {
-            (_, Some(left)) if left < Duration::from_millis(1) => return Ok(false),
-            (Name::Key(key), left) => self.puts.run(namespace, key, value, left).await?,
-            (Name::Element(element), left) => {
-                let key = element.key.clone();
-                let mut batch = namespace.batch();
-                batch.extend(self.elements.actions(element, value));
-                // A restore also removes a lifetime that was set after the backup.
-                let batch = if left.is_some() || self.is_restore { batch.expire(key, left) } else { batch };
-                batch.run().await?;
+        let after_ms = left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
+        let actions = match name {
+            _ if after_ms == Some(0) => return Ok(false),
+            Name::Key(key) => {
+                vec![Action::Put { key, value, lifetime: after_ms.map_or(Lifetime::Unlimited, Lifetime::Millis) }]
             }
-        }
-        Ok(true)
+            Name::Element(element) => {
+                let expire = TypedAction::Expire { key: element.key.clone(), after_ms, renew: true };
+                // A restore also removes a lifetime that was set after the backup.
+                let expire = (after_ms.is_some() || self.is_restore).then_some(expire);
+                self.elements.actions(element, value).into_iter().chain(expire).map(Action::Typed).collect()
+            }
+        };
+        self.batches.run(actions, bytes).await.map(|_| true)
     }
 
     /// Writes a value with a lease of etcd. The lease gets its full time, as after a restore of etcd.
@@ -327,12 +328,13 @@ where
 {
     loop {
         match request().await {
-            Err(error)
-                if matches!(error.cluster(), Some(Error::QuotaExceeded { quota: QuotaLimit::Requests(1..), .. })) =>
-            {
-                tokio::time::sleep(QUOTA_PAUSE).await;
-            }
+            Err(error) if is_too_soon(&error) => tokio::time::sleep(QUOTA_PAUSE).await,
             answer => return answer,
         }
     }
+}
+
+/// Returns whether the quota of requests has refused a request.
+pub(super) fn is_too_soon(error: &ClientError) -> bool {
+    matches!(error.cluster(), Some(Error::QuotaExceeded { quota: QuotaLimit::Requests(1..), .. }))
 }
