@@ -7,6 +7,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use bytes::Bytes;
 use duet_proto::{
     Element, IntoBytes, Item, ItemPage, ItemScan, KeyRange, Meta, NamespaceId, Op, Outcome, next_key, row,
 };
@@ -37,6 +38,26 @@ impl Namespace {
     /// Returns the elements of all counters, sets and maps in a range of keys.
     pub fn items(&self, range: KeyRange) -> Items {
         Items::new(self.clone(), ItemScan::new(range))
+    }
+
+    /// Returns the number of elements in one value.
+    pub(crate) async fn count_items(&self, scan: ItemScan) -> Result<u64, ClientError> {
+        let count_page = async |id, from| {
+            let op = Op::Items(Box::new(ItemScan { from, count_only: true, ..scan.clone() }));
+            match self.handle.run_if(Precondition::id(id), op).await?.outcome {
+                Outcome::Listed(page) => Ok((page.count, page.rest.map(|rest| rest.start))),
+                Outcome::Items(page) => Ok((page.items.len() as u64, page.next)),
+                other => Err(self.unexpected(&other)),
+            }
+        };
+        let (first, id) = first_page(self, |id| count_page(id, Bytes::new())).await;
+        let (mut total, mut next) = first?;
+        while let Some(from) = next {
+            let count;
+            (count, next) = count_page(id, from).await?;
+            total += count;
+        }
+        Ok(total)
     }
 
     async fn item_page(&self, id: Option<NamespaceId>, scan: ItemScan) -> Result<(ItemPage, Meta), ClientError> {

@@ -338,12 +338,7 @@ impl Typed {
     }
 
     async fn size(&self) -> Result<u64, ClientError> {
-        let mut items = self.items();
-        let mut size = 0;
-        while items.next().await.transpose()?.is_some() {
-            size += 1;
-        }
-        Ok(size)
+        self.namespace.count_items(self.scan()).await
     }
 
     async fn run(&self, action: TypedAction) -> Result<ActionResult, ClientError> {

@@ -54,6 +54,8 @@ pub enum WayInBug {
     LocksByStamps,
     /// Ends a list or a count after its first page.
     ListsHaveOnePage,
+    /// Answers the size of a set or a map from its first count.
+    SizesStand,
 }
 
 impl WayInBug {

@@ -63,6 +63,8 @@ tagged! {
         optional 16 => awaits_second_copy: bool,
         /// For a local read of a strong replica: the time by which it leaves out values whose TTL is over. The router sets it.
         optional 17 => hides_ended_by_ms: u64,
+        /// Whether a node may answer a request for the elements of a value with their number, as [`Outcome::Listed`](crate::Outcome::Listed).
+        optional 18 => counts_items: bool,
     }
 }
 

@@ -156,6 +156,9 @@ pub struct ItemScan {
     pub limit: ScanLimit,
     /// The revision as of which to read. For strong namespaces with a history.
     pub revision: Option<u64>,
+    /// Whether the number of a value's elements suffices. It travels as an [option](crate::RequestOptions::counts_items).
+    #[serde(skip)]
+    pub count_only: bool,
 }
 
 /// A page of elements.
@@ -336,7 +339,14 @@ impl ItemScan {
     /// Returns a request for the first page of a range.
     #[must_use]
     pub fn new(range: KeyRange) -> ItemScan {
-        ItemScan { range, kind: None, from: Bytes::new(), limit: ScanLimit::default(), revision: None }
+        ItemScan {
+            range,
+            kind: None,
+            from: Bytes::new(),
+            limit: ScanLimit::default(),
+            revision: None,
+            count_only: false,
+        }
     }
 
     pub(crate) fn validate(&self) -> Result<(), Error> {

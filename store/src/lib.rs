@@ -83,4 +83,6 @@ pub use pause::{Pause, pausable};
 pub use prefetch::{prefetch, prefetch_later, prefetch_soon, read_ahead};
 pub use records::{Found, Overlay, PlainCount, Records, count_plain, plain_records, records, records_reverse};
 pub use store::{FamilyTables, Level, RowRange, Scan, Snapshot, Store, StoreStats, Tables, View, Visitor};
-pub use table::{ReadError, SideCache, Table, exact_size, live_size, put_size, read_record, recount, stored_size};
+pub use table::{
+    ReadError, SideCache, Table, Tallies, Tally, exact_size, live_size, put_size, read_record, recount, stored_size,
+};

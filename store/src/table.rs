@@ -15,6 +15,7 @@
 mod gaps;
 mod key_lists;
 mod size;
+mod tallies;
 #[cfg(test)]
 mod tests;
 
@@ -22,12 +23,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use duet_proto::{Hlc, KeyRange, Kind, NamespaceId, Record, RecordError, Stamp, Summary, next_key, row};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::{gaps::Gaps, key_lists::KeyLists, size::Size};
 pub use self::{
     key_lists::SideCache,
     size::{exact_size, live_size, put_size, recount, stored_size},
+    tallies::{Tallies, Tally},
 };
 use crate::{Batch, Family, Overlay, StoreError, View, layout};
 
@@ -76,6 +78,7 @@ pub struct Table {
     /// Reads add to it, so it needs a lock.
     gaps: Mutex<Gaps>,
     key_lists: KeyLists,
+    tallies: Mutex<Tallies>,
 }
 
 impl Table {
@@ -102,6 +105,7 @@ impl Table {
             size: Size::open(view, namespace, summary)?,
             gaps: Mutex::default(),
             key_lists: KeyLists::default(),
+            tallies: Mutex::default(),
         };
         table.find_deadline(view, &layout::expiry_prefix(namespace))?;
         table.litter_from = table.typed.then(|| layout::litter_prefix(namespace));
@@ -220,6 +224,11 @@ impl Table {
         Ok(fits.then_some(keys))
     }
 
+    /// Returns the numbers of elements in large sets and maps. Reads add to them, so they have a lock.
+    pub fn tallies(&self) -> MutexGuard<'_, Tallies> {
+        self.tallies.lock()
+    }
+
     /// Returns whether a key has an unwritten change.
     #[must_use]
     pub fn has_changed(&self, key: &[u8]) -> bool {
@@ -253,6 +262,7 @@ impl Table {
         if old.is_none() || new.is_none() {
             self.key_lists.update(&key, new.is_some());
         }
+        self.tallies.get_mut().replace(&key, old);
         summary.replace(&key, old, new.as_ref());
         self.size.replace(&key, old, new.as_ref());
         self.records.insert(key, new);

@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use duet_client::{
-    ActionResult, Client, ClientError, Consistency, Error, KeyRange, Namespace, Stamp, Submitted, limits,
-};
+use duet_client::{ActionResult, Client, ClientError, Error, KeyRange, Namespace, Stamp, Submitted, limits};
 use duet_command::{
     connection::open,
     entries::{Listing, Row},
@@ -100,7 +98,7 @@ async fn range(client: &Client, args: &Del, printer: Printer) -> Result<(), Fail
             bar.set_message(counted(number, "key"));
         };
         let result = match delete_in_parts(&namespace, &range, &mut note).await {
-            Ok(false) => delete_listed(&namespace, keys, range, args.concurrency, &mut note).await,
+            Ok(false) => delete(&namespace, keys, args.concurrency, |_, _, _| note(1)).await,
             done => done.map(drop),
         };
         bar.finish_and_clear();
@@ -117,23 +115,18 @@ async fn range(client: &Client, args: &Del, printer: Printer) -> Result<(), Fail
     printer.answer(&Deleted { keys: number, dry_run: args.dry_run, seconds }, || text)
 }
 
-/// Deletes a range of a strong namespace with few requests. Returns `false` if the keys must be deleted one by one.
+/// Deletes a range with few requests. Returns `false` if the user may write only parts of it.
 async fn delete_in_parts(
     namespace: &Namespace,
     range: &KeyRange,
     note: &mut impl FnMut(u64),
 ) -> Result<bool, Failure> {
-    // Only a strong namespace has a revision. Each part of an eventual range would pass the tombstones of all earlier parts.
-    if namespace.consistency(Consistency::Local).revision().await.is_err() {
-        return Ok(false);
-    }
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     let mut deleted = 0;
     loop {
         let actions = vec![Action::Delete { range: range.clone(), limit: u32::MAX }];
         let done = match namespace.routing().run(Op::Batch { actions }).await.map(|answer| answer.outcome) {
             Ok(Outcome::Batch(done)) => done,
-            // The user may write only parts of the range.
             Err(ClientError::Cluster(Error::Denied(_))) if deleted == 0 => return Ok(false),
             Ok(_) => return Ok(false),
             Err(error) => {
@@ -151,23 +144,6 @@ async fn delete_in_parts(
             return Err(after_deletes(Failure::failed("interrupted"), deleted));
         }
     }
-}
-
-/// Deletes the keys of a list, and then their range, so that no late write brings a key back.
-async fn delete_listed(
-    namespace: &Namespace,
-    keys: impl Stream<Item = Result<Bytes, Failure>>,
-    range: KeyRange,
-    concurrency: u32,
-    note: &mut impl FnMut(u64),
-) -> Result<(), Failure> {
-    delete(namespace, keys, concurrency, |_, _, _| note(1)).await?;
-    match namespace.delete_range(range).await {
-        // The user may write only parts of the range.
-        Err(ClientError::Cluster(Error::Denied(_))) => {}
-        missed => note(missed?),
-    }
-    Ok(())
 }
 
 /// Deletes keys side by side. `answered` gets the position, the key and the version of each one.

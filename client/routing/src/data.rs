@@ -211,6 +211,7 @@ fn new_request(namespace: &NamespaceHandle, op: Op, options: Option<&RequestOpti
     }
     namespace.options.apply_to(&mut request);
     request.options.held_state = namespace.held_state.map(Box::new);
+    request.options.counts_items |= matches!(&request.op, Op::Items(scan) if scan.count_only);
     if let Some(parent) = namespace.traceparent {
         request.options.traceparent = Some(parent.into());
     }

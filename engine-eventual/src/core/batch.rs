@@ -4,12 +4,13 @@
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, BatchResult, BatchWork, Body, EpochId, Error, Hlc, KeyRange, Lifetime, Mode, NodeId,
-    Outcome, Record, Resource, Stamp, StampWindow, TypedAction, limits, portion::PAGE_BYTES, row,
+    Outcome, Record, Resource, Stamp, StampWindow, TypedAction, limits, next_key, portion::PAGE_BYTES, row,
 };
 use duet_store::{Overlay, ReadError, StoreError, View, plain_records};
 
 use super::{
     Step,
+    typed::Clearing,
     write::{Value, Writer},
 };
 
@@ -160,7 +161,7 @@ fn delete(
     stamp: &mut Stamp,
 ) -> Result<Result<ActionResult, Error>, StoreError> {
     let (most, _) = deleted(limit);
-    let (found, more) = match live(writer.step, range, deleted(limit)).and_then(|live| whole(limit, live)) {
+    let (found, more) = match next_part(writer, range, limit) {
         Ok(found) => found,
         Err(error) => return Ok(Err(error)),
     };
@@ -189,6 +190,23 @@ fn delete(
         }
     }
     Ok(Ok(ActionResult::Deleted { keys, more }))
+}
+
+/// Returns the plain values that a delete removes now. A further part of a large range begins behind the tombstones of the earlier ones.
+fn next_part(writer: &mut Writer<'_, '_>, range: &KeyRange, limit: u32) -> Result<Live, Error> {
+    let earlier = writer.own.deleting.take_if(|last| limit as usize > limits::DELETED_KEYS && last.range == *range);
+    let rest = earlier.as_ref().map(|last| KeyRange { start: last.rest.clone(), end: range.end.clone() });
+    let mut part = live(writer.step, rest.as_ref().unwrap_or(range), deleted(limit))?;
+    // The earlier parts may belong to a delete that was given up long ago. So the last part reads the whole range.
+    if rest.is_some() && !part.1 {
+        part = live(writer.step, range, deleted(limit))?;
+    }
+
+    let (found, more) = whole(limit, part)?;
+    if let Some((last, _)) = found.last().filter(|_| more) {
+        writer.own.deleting = Some(Clearing { range: range.clone(), rest: next_key(last) });
+    }
+    Ok((found, more))
 }
 
 /// Returns the live records of a range within the step.

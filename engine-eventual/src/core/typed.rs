@@ -14,8 +14,8 @@ type Edited<T> = Result<Result<(Option<Stamp>, T), Error>, StoreError>;
 /// The end of the last part of a large delete. Without it, each part would pass the tombstones of all earlier ones.
 #[derive(Debug)]
 pub(super) struct Clearing {
-    range: KeyRange,
-    rest: Bytes,
+    pub(super) range: KeyRange,
+    pub(super) rest: Bytes,
 }
 
 impl Writer<'_, '_> {

@@ -55,7 +55,9 @@ pub(super) struct OwnWrites {
     /// The receipts of this epoch whose additions the current request has repeated.
     pub(super) repeated: Vec<Stamp>,
     pub(super) leased: Leased,
+    /// The large deletes under way: of typed rows, and of plain values.
     pub(super) clearing: Option<Clearing>,
+    pub(super) deleting: Option<Clearing>,
 }
 
 impl OwnWrites {

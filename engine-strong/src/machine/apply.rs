@@ -59,6 +59,7 @@ impl Machine {
         for entry in entries {
             run.entry(entry, &mut applied)?;
         }
+        duet_typed::settle_tallies(view, &self.table);
         Ok(applied)
     }
 

@@ -20,13 +20,13 @@ use duet_proto::{
     row,
     snapshot::Row,
 };
-use duet_store::{Batch, Family, Overlay, StoreError, Update, View, layout, records, records_reverse};
+use duet_store::{Batch, Family, Overlay, Scan, StoreError, Update, View, layout, records, records_reverse};
 use duet_typed::{Fault, RowIter, Rows};
 
 use super::{
     apply::ApplyRun,
     rows::{
-        gaps_key, get, history_key, history_prefix, history_range, revision_key, split_history_key,
+        gaps_key, get, history_key, history_prefix, history_range, key_of_change, revision_key, split_history_key,
         split_revision_key,
     },
     timeline::{Changeset, Timeline},
@@ -43,6 +43,9 @@ const PASSED: Portion = Portion::new("passed versions", if cfg!(test) { 2 } else
 
 /// After this many entries beyond its page, a read counts the whole range again, in a way that is far cheaper for each entry.
 const COUNTED_BY_READING: Portion = Portion::new("entries counted by reading", if cfg!(test) { 2 } else { 64 }, 1);
+
+/// The keys for which a read of changes keeps an iterator.
+const OPEN_KEYS: Portion = Portion::new("open keys of the history", if cfg!(test) { 1 } else { 256 }, 1);
 
 /// A record that was replaced.
 #[derive(Clone, Debug)]
@@ -205,10 +208,23 @@ pub(super) fn replaced(
 ) -> Result<Replaced, StoreError> {
     let (revision, key) = split_revision_key(row)?;
     let (stamp, expired) = change(row, value)?;
-    let row = history_key(namespace, &key, revision);
-    let value =
-        view.get(Family::Namespace, &row)?.ok_or_else(|| StoreError::corrupt("a row of the history is missing"))?;
-    Ok(Replaced { old: old_record(&row, &key, &value)?.filter(|old| old.live().is_some()), stamp, expired })
+    let old = replaced_record(view, namespace, &key, revision)?;
+    Ok(Replaced { old: old.filter(|old| old.live().is_some()), stamp, expired })
+}
+
+/// Returns the record that a revision has replaced.
+fn replaced_record(
+    view: &dyn View,
+    namespace: NamespaceId,
+    key: &Bytes,
+    revision: u64,
+) -> Result<Option<Record>, StoreError> {
+    let row = history_key(namespace, key, revision);
+    old_record(&row, key, &view.get(Family::Namespace, &row)?.ok_or_else(missing)?)
+}
+
+fn missing() -> StoreError {
+    StoreError::corrupt("a row of the history is missing")
 }
 
 /// Reads the stamp of a change, and whether a value has ended.
@@ -278,17 +294,23 @@ fn replaced_lately(
 ) -> Result<Option<Overlay>, StoreError> {
     let from = revision_key(namespace, revision + 1, &[]);
     let to = history_range(namespace).1;
+    // No record is read before it is certain that the changes are few.
+    let mut looked = 0;
+    let mut changes = Vec::new();
+    view.visit(Family::Namespace, &from, &to, &mut |row, _| {
+        looked += 1;
+        changes.extend(key_of_change(row).is_none_or(|key| range.contains(key)).then(|| Bytes::copy_from_slice(row)));
+        looked <= ROWS.get()
+    })?;
+    if looked > ROWS.get() {
+        return Ok(None);
+    }
+
     let mut before = Overlay::new();
-    for (looked, row) in view.scan(Family::Namespace, &from, Some(&to))?.enumerate() {
-        if looked == ROWS.get() {
-            return Ok(None);
-        }
-        let (revision, key) = split_revision_key(&row?.0)?;
-        if range.contains(&key) && !before.contains_key(&key) {
-            let row = history_key(namespace, &key, revision);
-            let value = view.get(Family::Namespace, &row)?;
-            let value = value.ok_or_else(|| StoreError::corrupt("a row of the history is missing"))?;
-            let old = old_record(&row, &key, &value)?;
+    for row in changes {
+        let (revision, key) = split_revision_key(&row)?;
+        if !before.contains_key(&key) {
+            let old = replaced_record(view, namespace, &key, revision)?;
             before.insert(key, old);
         }
     }
@@ -454,6 +476,41 @@ fn count_at(
     Ok(Some(total))
 }
 
+/// A reader of the records before and after each change, in the order of the changes.
+struct Versions<'a> {
+    view: &'a dyn View,
+    namespace: NamespaceId,
+    /// The keys that change again: the record that their next change replaces, and their later rows.
+    open: BTreeMap<Bytes, (Option<Record>, Scan<'a>)>,
+}
+
+impl Versions<'_> {
+    /// Returns the records of a key before and after a revision. One iterator serves all changes of a key.
+    fn around(&mut self, key: &Bytes, revision: u64) -> Result<[Option<Record>; 2], StoreError> {
+        let Versions { view, namespace, .. } = *self;
+        let (old, mut rows) = match self.open.remove(key) {
+            Some(open) => open,
+            None => {
+                let from = history_key(namespace, key, revision);
+                let mut rows = view.scan(Family::Namespace, &from, Some(&history_key(namespace, key, u64::MAX)))?;
+                let (row, value) = rows.next().transpose()?.filter(|(row, _)| *row == from).ok_or_else(missing)?;
+                (old_record(&row, key, &value)?, rows)
+            }
+        };
+
+        let Some((row, value)) = rows.next().transpose()? else {
+            let present = view.get(Family::Data, &layout::data_key(namespace, key))?;
+            let present = present.map(|bytes| Record::decode(key, bytes)).transpose();
+            return Ok([old, present.map_err(|error| StoreError::corrupt(error.to_string()))?]);
+        };
+        let new = old_record(&row, key, &value)?;
+        if self.open.len() < OPEN_KEYS.get() {
+            self.open.insert(key.clone(), (new.clone(), rows));
+        }
+        Ok([old, new])
+    }
+}
+
 /// Returns the changes of a range after a revision, and the revision up to which they are complete.
 pub(crate) fn changes_after(
     view: &dyn View,
@@ -469,6 +526,7 @@ pub(crate) fn changes_after(
     let mut size = 0;
     let mut last = revision;
     let mut upto = timeline.revision;
+    let mut versions = Versions { view, namespace, open: BTreeMap::new() };
     for (looked, row) in view.scan(Family::Namespace, &from, Some(&to))?.enumerate() {
         let (row, value) = row?;
         let (revision, key) = split_revision_key(&row)?;
@@ -480,18 +538,9 @@ pub(crate) fn changes_after(
         if !range.contains(&row::owner(&key)) {
             continue;
         }
-        let Replaced { old, stamp, expired } = replaced(view, namespace, &row, &value)?;
-        let mut after = replaced_after(view, namespace, &KeyRange::key(key.clone()), revision)?;
-        let new = match after.next().transpose()? {
-            Some((_, record)) => record,
-            None => match view.get(Family::Data, &layout::data_key(namespace, &key))? {
-                Some(bytes) => {
-                    Some(Record::decode(&key, bytes).map_err(|error| StoreError::corrupt(error.to_string()))?)
-                }
-                None => None,
-            },
-        };
-        let new = new.filter(|new| new.live().is_some());
+        let (stamp, expired) = change(&row, &value)?;
+        let [old, new] =
+            versions.around(&key, revision)?.map(|record| record.filter(|record| record.live().is_some()));
         let [old, new] = [old, new].map(|record| record.map(|record| timeline.complete(record).body));
         size += key.len() + [&old, &new].into_iter().flatten().map(Body::size).sum::<usize>();
         let update = Update { key, stamp, old, new, expired };

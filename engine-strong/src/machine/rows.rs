@@ -155,6 +155,11 @@ pub(crate) fn split_revision_key(row: &Bytes) -> Result<(u64, Bytes), StoreError
     Ok((revision, row.slice(17..)))
 }
 
+/// Returns the user's key in a key of [`revision_key`].
+pub(crate) fn key_of_change(row: &[u8]) -> Option<&[u8]> {
+    row.get(17..)
+}
+
 /// Returns the range of the list of changes.
 pub(crate) fn history_range(namespace: NamespaceId) -> (Bytes, Bytes) {
     layout::prefix_range(layout::namespace_key(namespace, REVISION, &[]))

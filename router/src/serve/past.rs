@@ -27,17 +27,25 @@ pub(super) async fn entries(
 ) -> Result<Answer, Error> {
     let id = record.id;
     let epoch = record.epoch;
-    let range = range.clone();
-    let is_long = count && range.only_key().is_none();
-    let read = move |strong: &Strong| strong.page_at(id, epoch, &range, revision, limit, count);
-    as_of(serving, record, revision, deadline, is_long, read, |PastPage { records, more, total }| {
-        let mut read = ActionResult::read(records, more, limit.keys_only);
-        if let ActionResult::Read { total: counted, .. } = &mut read {
-            *counted = total;
-        }
-        Ok(Outcome::Batch(BatchResult { stamp: Stamp::default(), revision, compacted: 0, results: vec![read] }))
-    })
-    .await
+    let page = async |limit, count| {
+        let range = range.clone();
+        let read = move |strong: &Strong| strong.page_at(id, epoch, &range, revision, limit, count);
+        as_of(serving, record, revision, deadline, count, read).await
+    };
+
+    // Only a range with further entries needs the long read that counts them. A queue or a lock seldom has these.
+    let (PastPage { records, more, .. }, meta) = page(limit, false).await?;
+    let counted = match more {
+        true if count => page(ScanLimit { entries: 0, ..limit }, true).await?.0.total,
+        _ => count.then_some(records.len() as u64),
+    };
+    let mut read = ActionResult::read(records, more, limit.keys_only);
+    if let ActionResult::Read { total, .. } = &mut read {
+        *total = counted;
+    }
+    let outcome =
+        Outcome::Batch(BatchResult { stamp: Stamp::default(), revision, compacted: 0, results: vec![read] });
+    Ok(Answer { outcome, meta })
 }
 
 /// Returns the revision as of which a list of keys or of elements is to be read.
@@ -61,7 +69,8 @@ pub(super) async fn page(
     let is_long = matches!(op, Op::List(_));
     let op = op.clone();
     let read = move |strong: &Strong| strong.list_at(id, &op, revision);
-    as_of(serving, record, revision, deadline, is_long, read, |page| page).await
+    let (page, meta) = as_of(serving, record, revision, deadline, is_long, read).await?;
+    Ok(Answer { outcome: page?, meta })
 }
 
 /// Returns the revision that was the latest one at a time.
@@ -91,14 +100,13 @@ pub(super) async fn revision_at(
     let latest = present.revision;
     let kept_since_ms = cluster.view().settings_changed_ms(record.id).unwrap_or(u64::MAX);
     let read = move |strong: &Strong| strong.revision_at(id, latest, time_ms, kept_since_ms);
-    let outcome = |found| match found {
-        Ok(revision) => Ok(Outcome::Batch(BatchResult { revision, ..present })),
-        Err(first) => {
+    match as_of(serving, record, latest, deadline, true, read).await? {
+        (Ok(revision), meta) => Ok(Answer { outcome: Outcome::Batch(BatchResult { revision, ..present }), meta }),
+        (Err(first), _) => {
             let why = format!("it does not show {} UTC; the nearest revision is {first}", date(time_ms));
             Err(Error::Compacted { why, first: Some(first) })
         }
-    };
-    as_of(serving, record, latest, deadline, true, read, outcome).await
+    }
 }
 
 /// Reads the past, as soon as this member has the revision.
@@ -109,8 +117,7 @@ async fn as_of<T: Send + 'static>(
     deadline: Instant,
     is_long: bool,
     read: impl Fn(&Strong) -> Result<Past<T>, StoreError> + Clone + Send + 'static,
-    outcome: impl FnOnce(T) -> Result<Outcome, Error>,
-) -> Result<Answer, Error> {
+) -> Result<(T, Meta), Error> {
     let cluster = &*serving.cluster;
     if record.mode == Mode::Eventual {
         return Err(no_history(record.mode));
@@ -126,7 +133,7 @@ async fn as_of<T: Send + 'static>(
         match past {
             Past::Found(found) => {
                 let leader = cluster.strong.leader(id, epoch).and_then(|(leader, _)| leader);
-                return Ok(Answer { outcome: outcome(found)?, meta: Meta { epoch, leader, ..Meta::default() } });
+                return Ok((found, Meta { epoch, leader, ..Meta::default() }));
             }
             Past::None if cluster.view().settings_of(id).history().is_none() => return Err(no_history(record.mode)),
             // Right after a switch to strong, the leader begins the history.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use duet_proto::{
-    Action, Answer, Consistency, DataRequest, Epoch, EpochId, Error, KeyRange, Mode, Op, ScanLimit, Stage, Token,
-    Watch, deferred::ReplayedWrite, limits, planted_bug,
+    Action, Answer, Consistency, DataRequest, Epoch, EpochId, Error, ItemScan, KeyRange, Mode, Op, ScanLimit, Stage,
+    Token, Watch, deferred::ReplayedWrite, limits, planted_bug,
 };
 use duet_store::stages;
 use tokio::time::Instant;
@@ -136,6 +136,9 @@ fn copy_for_engine(request: &DataRequest, token: Option<Token>) -> Box<DataReque
         namespace: request.namespace.clone(),
         op: match &request.op {
             Op::Replay(replay) if replay.writes.is_empty() => Op::Get { key: replay.mark_key() },
+            Op::Items(scan) if request.options.counts_items => {
+                Op::Items(Box::new(ItemScan { count_only: true, ..ItemScan::clone(scan) }))
+            }
             op => op.clone(),
         },
         tokens: Vec::from_iter(token),

@@ -19,6 +19,7 @@ use duet_proto::{
 pub(super) fn uses_types(op: &Op, answer: &Answer) -> bool {
     let has_found = match &answer.outcome {
         Outcome::Items(page) => !page.items.is_empty(),
+        Outcome::Listed(page) if matches!(op, Op::Items(_)) => page.count > 0,
         Outcome::Listed(page) => page.lines.iter().any(|line| matches!(line, Listed::Typed(_))),
         _ => false,
     };

@@ -59,8 +59,9 @@ fn a_write_overtakes_the_count_of_a_range() {
             Outcome::Batch(result) => Ok::<_, duet_proto::Error>(result),
             other => panic!("{other:?}"),
         };
-        let count =
-            |revision| Op::Past { range: KeyRange::all(), limit: ScanLimit::default(), revision, count: true };
+        let limit = ScanLimit { entries: 1, ..ScanLimit::default() };
+        let count = |revision| Op::Past { range: KeyRange::all(), limit, revision, count: true };
+        cluster.put(1, "orders", "beyond the page", "v").await;
         // The history begins a moment after its setting.
         let revision = loop {
             cluster.put(1, "orders", "first", "v").await;
@@ -79,6 +80,6 @@ fn a_write_overtakes_the_count_of_a_range() {
             _ = &mut counting => panic!("the count has run on the serving thread"),
             () = cluster.put(1, "orders", "second", "v") => drop(release),
         }
-        assert!(matches!(counting.await.unwrap().results[..], [ActionResult::Read { total: Some(1), .. }]));
+        assert!(matches!(counting.await.unwrap().results[..], [ActionResult::Read { total: Some(2), .. }]));
     });
 }

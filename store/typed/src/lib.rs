@@ -55,6 +55,7 @@ mod planted;
 mod ranges;
 mod read;
 mod rows;
+mod size;
 mod sweep;
 
 pub use conflicts::{lost_to_restore, overwritten, rival_values, second_type};
@@ -69,3 +70,4 @@ pub use planted::Planted;
 pub use ranges::range_tombstone;
 pub use read::{check_plain, get, page, read};
 pub use rows::{Fault, Observed, RowIter, Rows, Stored};
+pub use size::settle_tallies;

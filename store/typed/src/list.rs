@@ -7,7 +7,7 @@ use duet_proto::{
     row,
 };
 
-use crate::{Fault, RowIter, Rows, page, read::first_items};
+use crate::{Fault, RowIter, Rows, page, read::first_items, size};
 
 /// A folder or a typed value needs seeks, which cost as much as passing this many deleted keys.
 const SEEK_COST: usize = 4;
@@ -18,6 +18,11 @@ const SEEK_COST: usize = 4;
 /// [`Fault`], also for any other operation.
 pub fn list(rows: &dyn Rows, op: &Op) -> Result<Outcome, Fault> {
     match op {
+        Op::Items(scan)
+            if let Some((key, kind)) = scan.range.only_key().zip(scan.kind).filter(|_| scan.count_only) =>
+        {
+            size::count(rows, key, kind, scan).map(|page| Outcome::Listed(page.into()))
+        }
         Op::Items(scan) => page(rows, scan).map(Outcome::Items),
         Op::List(scan) => key_page(rows, scan).map(|page| Outcome::Listed(page.into())),
         _ => Err(Error::InvalidRequest { why: "the operation is no list".into() }.into()),

@@ -58,7 +58,7 @@ impl Parts {
         Ok(parts)
     }
 
-    fn add(&mut self, (key, record): (Bytes, Record)) {
+    pub(crate) fn add(&mut self, (key, record): (Bytes, Record)) {
         let part = row::split_part(&key).filter(|(prefix, _)| *prefix == self.prefix).map(|(_, part)| part);
         self.live.extend(part.filter(|_| record.live().is_some()).map(|part| LivePart { key, part, record }));
     }

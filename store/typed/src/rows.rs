@@ -77,6 +77,11 @@ pub trait Rows {
         Ok(None)
     }
 
+    /// Returns the table whose present rows these are, if there is one.
+    fn table(&self) -> Option<&Table> {
+        None
+    }
+
     /// Returns the keys in a range that the current transaction has written.
     fn written(&self, _range: &KeyRange) -> Vec<Bytes> {
         Vec::new()
@@ -175,6 +180,10 @@ impl Rows for Stored<'_> {
     fn count_plain(&self, range: &KeyRange, most: u64) -> Result<Option<PlainCount>, Fault> {
         let is_as_stored = self.time_ms == 0 && self.unwritten(range).is_empty();
         Ok(is_as_stored.then(|| count_plain(self.view, self.namespace, range, most)).transpose()?)
+    }
+
+    fn table(&self) -> Option<&Table> {
+        self.table.filter(|_| self.transaction.is_none())
     }
 
     fn written(&self, range: &KeyRange) -> Vec<Bytes> {

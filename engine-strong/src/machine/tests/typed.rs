@@ -206,12 +206,32 @@ fn follow(known: &mut Elements, changes: &Changeset) {
     }
 }
 
+/// Compares the sizes of some values with their elements. `chance` chooses the values, and the size of the pages.
+fn assert_sizes(machine: &Machine, view: &dyn View, present: &Elements, chance: u64) {
+    let _small = duet_proto::portion::Shrunk::by(chance);
+    for key in KEYS.iter().enumerate().filter(|(at, _)| chance >> at & 1 == 1).map(|(_, key)| Bytes::from(*key)) {
+        let own = || present.keys().filter(|element| element.key == key);
+        let kind = Some(own().next().map_or(Kind::Set, |element| element.kind));
+        let mut size = 0;
+        let mut next = Some(Bytes::new());
+        while let Some(from) = next.take() {
+            let scan = ItemScan { kind, from, count_only: true, ..ItemScan::new(KeyRange::key(key.clone())) };
+            if let Ok(Outcome::Listed(page)) = machine.read(view, &Op::Items(scan.into())) {
+                size += page.count;
+                next = page.rest.map(|rest| rest.start);
+            }
+        }
+        assert_eq!(size, own().count() as u64, "the size of {key:?}");
+    }
+}
+
 proptest! {
     /// `steps` are batches. After each one, the leader may propose the end of values, and sweeps.
     #[test]
     fn typed_values_behave_like_maps(
         steps in prop::collection::vec((actions(), 0usize..3, any::<bool>()), 1..60),
         owed in prop::bool::weighted(0.3),
+        portions in any::<u64>(),
     ) {
         let store = MemoryStore::new();
         let other = MemoryStore::new();
@@ -231,6 +251,7 @@ proptest! {
             machine.take_changesets().iter().for_each(|changes| follow(&mut watched, changes));
             let present = elements(&Stored::of(&*store, &machine.table));
             assert_eq!(watched, present, "a watcher has missed a change");
+            assert_sizes(machine, &*store, &present, portions.rotate_left(entries.len() as u32));
             assert_eq!(states.entry(machine.timeline().unwrap().revision).or_insert(present.clone()), &present);
             (result, present)
         };

@@ -90,6 +90,7 @@ planted! {
     a_certificate_from_the_future_that_stays: wrong_dates, Router::FutureCertificatesStay, ["wrong date"];
     ttls_that_ignore_a_fast_time: wrong_dates, Router::TtlsNotStretched, ["ended early"];
     a_restart_that_lets_the_time_jump: wrong_dates, Router::LagForgotten, ["ended early"];
+    a_wrong_clock_that_counts_as_downtime: wrong_dates, Router::AnyClockBelieved, ["ended early"];
     dates_that_ignore_corrected_clocks: wrong_dates, Router::DatesStayWrong, ["wrong date", "counts as wrong"];
     a_lone_node_that_serves_at_once: pasts, Router::LoneNodeServesAtOnce, ["a clone serves"];
     a_revoked_key_that_renews: invitations, Router::RevokedKeysRenew, ["revoked key"];
@@ -145,6 +146,8 @@ planted! {
     a_replay_without_conditions: deferred, Router::ReplaysWithoutConditions, ["its node had not seen"];
     equal_values_that_count_as_seen: deferred_rivals, Router::ValuesAreIdentities, ["its node had not seen"];
     deletes_that_count_as_expiries: deferred_rivals, Router::AbsenceIsExpiry, ["brought back"];
+    a_refused_ttl_that_ends_additions: deferred_rivals, Router::RefusedTtlsEnd, ["a refused TTL"];
+    a_mirror_that_misses_a_renewal: deferred_rivals, Router::AssumedEndsStay, ["that has not ended"];
     an_ended_cart_that_returns: deferred_leftovers, Router::ReplaysSpanEnds, ["around their ends"];
     a_retry_that_runs_after_its_first_copy: deferred_retries, Router::RetriesAreFirstCopies, ["with retries count as"];
     a_mark_of_another_cluster: deferred_rivals, Router::MarksOfAnyDisk, ["has vanished"];
@@ -169,6 +172,7 @@ planted! {
     a_watch_that_skips_missed_pages: lasting_watches, Router::OnePageOfMissed, ["the watcher has"];
     a_holder_that_misses_its_loss: locks_beside_data, WayIn::LocksUnwatched, ["has not noticed"];
     a_list_of_one_page: lists, WayIn::ListsHaveOnePage, ["the list"];
+    a_size_that_follows_no_change: product, WayIn::SizesStand, ["has the size"];
     an_http_write_that_runs_again: http, WayIn::HttpRepeatsWrites, ["the additions"];
     a_key_on_a_node_without_the_secret: joining_node, Router::Gate(Gate::KeysWithoutSecret), ["has run twice"];
     an_import_that_adds: imports, WayIn::ImportsAdd, ["the imports have left"];

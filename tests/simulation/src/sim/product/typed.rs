@@ -14,7 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_client::{Changes, ClientError, Element, Error, Event, Item, KeyRange, Namespace};
-use duet_proto::{NodeId, Outcome};
+use duet_proto::{Kind, NodeId, Outcome, TypedAction};
 use duet_routing::Routed;
 use duet_typed::ledger::{Checked, Ledger};
 use futures::TryStreamExt;
@@ -88,6 +88,7 @@ impl Clients {
         let items = until(async || self.settled().await).await?;
         let Checked { kept, removed, ended } = self.ledger.lock().judge(&items)?;
         let elements: BTreeMap<Element, Bytes> = items.into_iter().map(|item| (item.element, item.value)).collect();
+        self.check_sizes(&elements).await?;
         until(async || match &*self.copy.lock() {
             Copy { elements: known, .. } if *known == elements => Ok(()),
             Copy { elements: known, events, ended } => {
@@ -112,6 +113,23 @@ impl Clients {
         Ok(kept + removed + ended)
     }
 
+    /// Compares the size of each set and map on each member. The workers have asked for it meanwhile, so a replica may have a tally.
+    async fn check_sizes(&self, elements: &BTreeMap<Element, Bytes>) -> Result<(), String> {
+        let mut sizes = BTreeMap::new();
+        elements.keys().for_each(|element| *sizes.entry((&element.key, element.kind)).or_insert(0) += 1);
+        for ((key, kind), expected) in sizes.into_iter().filter(|((_, kind), _)| *kind != Kind::Counter) {
+            for member in self.space.members() {
+                let on_member = self.namespace.on(member);
+                let found =
+                    until(async || size(&on_member, key, kind).await.map_err(|error| error.to_string())).await?;
+                if found != expected {
+                    return Err(format!("on node {member}, {key:?} has the size {found} instead of {expected}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the elements, if all members have the same ones and no short lifetime is left.
     async fn settled(&self) -> Result<Vec<Item>, String> {
         let mut all: Vec<Vec<Item>> = Vec::new();
@@ -129,6 +147,10 @@ impl Clients {
     }
 }
 
+async fn size(namespace: &Namespace, key: &Bytes, kind: Kind) -> Result<u64, ClientError> {
+    if kind == Kind::Set { namespace.set(key.clone()).size().await } else { namespace.map(key.clone()).size().await }
+}
+
 async fn work(
     namespace: Namespace,
     ledger: Arc<Mutex<Ledger>>,
@@ -137,6 +159,12 @@ async fn work(
 ) -> Result<(), String> {
     while !stop.load(Ordering::Relaxed) {
         let (request, op) = ledger.lock().draw(&mut rng);
+        if let Some(TypedAction::Put(Element { key, kind, .. }, _)) = op.typed_actions().next()
+            && request.is_multiple_of(4)
+        {
+            // Only the last size is certain.
+            drop(size(&namespace, key, *kind).await);
+        }
         let answer = match namespace.routing().run(op).await.map(|answer| answer.outcome) {
             Ok(Outcome::Batch(result)) => Ok(result),
             Ok(other) => return Err(format!("{other:?} to a batch")),
