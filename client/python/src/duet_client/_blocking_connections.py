@@ -78,7 +78,7 @@ class DirectConnection:
                 return response
 
     def _write(self, data: bytes, patience: float, deadline: float) -> None:
-        rest = memoryview(data)
+        rest = memoryview(data) if len(data) > _PIECE else data
         try:
             while rest:
                 self._limit(patience, deadline)

@@ -2,6 +2,8 @@
 
 import select
 import time
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import httptools
@@ -31,6 +33,7 @@ class Reader:
         self._parser = httptools.HttpResponseParser(self)
         self._most_idle = most_idle
         self._idle_since = 0.0
+        self._is_readable: Callable[[], object] | None = None
         self._may_continue = False
         self._is_head = False
         self._headers: dict[str, str] = {}
@@ -77,8 +80,9 @@ class Reader:
 
     def may_continue(self, socket: Any) -> bool:
         """Returns whether the connection can take another request. On a closed one, a write would end unknown."""
+        self._is_readable = self._is_readable or _readiness(socket)
         is_fresh = self._most_idle is None or time.monotonic() < self._idle_since + self._most_idle
-        return self.is_complete and self._may_continue and not self.unread and is_fresh and not _is_readable(socket)
+        return self.is_complete and self._may_continue and not self.unread and is_fresh and not self._is_readable()
 
     def on_message_begin(self) -> None:
         if self.is_complete:
@@ -107,10 +111,11 @@ class Reader:
         self._idle_since = time.monotonic()
 
 
-def _is_readable(socket: Any) -> bool:
+def _readiness(socket: Any) -> Callable[[], object]:
+    """Returns a function whose result is true if the socket has something to read."""
     # `select` refuses descriptors above 1023, and Windows has no `poll`.
     if not hasattr(select, "poll"):
-        return bool(select.select([socket], [], [], 0)[0])
+        return lambda: select.select([socket], [], [], 0)[0]
     poll = select.poll()
     poll.register(socket, select.POLLIN)
-    return bool(poll.poll(0))
+    return partial(poll.poll, 0)

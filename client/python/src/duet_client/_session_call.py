@@ -70,7 +70,8 @@ class SessionCall(Call):
             token = (yield from self._log_in()) if self._nodes.login else self._nodes.token
             self._choose_node()
 
-            attempt = yield from self._send_in_session(tokens, token)
+            request, limit = self._complete(tokens)
+            attempt = yield from (self._send_with_limit(request, token, limit) if limit else self._send(request, token))
             self._learn(attempt, covered)
             return attempt
         finally:
@@ -132,8 +133,8 @@ class SessionCall(Call):
         self._nodes.clock.note(response)
         return response
 
-    def _send_in_session(self, tokens: Tokens, token: str | None) -> Operation[Attempt]:
-        request, limit = self._complete(tokens)
+    def _send_with_limit(self, request: Request, token: str | None, limit: int) -> Operation[Attempt]:
+        """Sends an unnumbered write. Unless its outcome becomes certain, the session remembers the limit."""
         is_settled = False
         try:
             attempt = yield from self._send(request, token)
@@ -143,7 +144,7 @@ class SessionCall(Call):
             is_settled = True
             raise
         finally:
-            if request.footprint and limit and not is_settled:
+            if request.footprint and not is_settled:
                 self._session.unanswered(request.footprint, limit, self._namespace.path.rpartition("/")[2])
 
     def _complete(self, tokens: Tokens) -> tuple[Request, int | None]:

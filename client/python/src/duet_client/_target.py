@@ -37,7 +37,9 @@ class Target:
         return self.deadline or time.monotonic() + self.tuning.timeout
 
     def send(self, request: Request) -> Operation[Response]:
-        request = self._absolute(request)
+        return self._send(self._absolute(request))
+
+    def _send(self, request: Request) -> Operation[Response]:
         kind = OutboxCall if request.query.get("defer") or request.query.get("deferred") else SessionCall
         return kind(self.nodes, self.namespace, self.session, self.tuning, request, self.route, self.deadline).run()
 
@@ -46,7 +48,7 @@ class Target:
         return Call(self.nodes, self._absolute(request), self.route, timeout or self.tuning.timeout, deadline or self.deadline)
 
     def read(self, path: str, query: Query) -> Operation[Response]:
-        return self.send(Request("GET", path, self.tuning.for_read(query)))
+        return self._send(Request("GET", f"{self.namespace.path}/{path}", self.tuning.for_read(query)))
 
     def entry(self, path: str, key: Data, query: Query) -> Operation[Entry | None]:
         key = to_key(key)
@@ -72,7 +74,9 @@ class Target:
             footprint = Footprint(keys=(key,), additions=stored, commutes=commutes)
         else:
             footprint = Footprint(keys=(key,), puts=stored)
-        return self.send(Request(method, path, query, headers or {}, to_bytes(body), repeat, footprint))
+        return self._send(
+            Request(method, f"{self.namespace.path}/{path}", query, headers or {}, to_bytes(body), repeat, footprint)
+        )
 
     def _absolute(self, request: Request) -> Request:
         return request.changed(request.method, f"{self.namespace.path}/{request.path}", request.query, request.headers)

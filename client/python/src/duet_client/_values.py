@@ -137,16 +137,15 @@ def to_json(document: object) -> bytes:
 
 
 def from_row(row: dict[str, Any], key: bytes = b"") -> Entry:
+    key = from_text(row["key"]) if "key" in row else key
+    value = from_text(row.get("value", ""))
+    name = from_text(row.get("member", row.get("field", ""))) if "member" in row or "field" in row else b""
+    previous = from_text(row["previous"]) if "previous" in row else None
+    revision = int(row["revision"]) if "revision" in row else None
+    expires = row["expires_ms"] / 1000 if "expires_ms" in row else None
+    # Keyword arguments would slow down each row of a list.
     return Entry(
-        key=from_text(row["key"]) if "key" in row else key,
-        value=from_text(row.get("value", "")),
-        version=row.get("version", ""),
-        type=row.get("type"),
-        name=from_text(row.get("member", row.get("field", ""))),
-        previous=from_text(row["previous"]) if "previous" in row else None,
-        revision=int(row["revision"]) if "revision" in row else None,
-        expires=row["expires_ms"] / 1000 if "expires_ms" in row else None,
-        expired=row.get("expired", False),
+        key, value, row.get("version", ""), row.get("type"), name, previous, revision, expires, row.get("expired", False)
     )
 
 
