@@ -81,7 +81,7 @@ pub(crate) fn note_refusal(config: &Resolved, error: &StoreError) -> String {
     let file = format!("node-{}.duet", config.node);
     let text = format!(
         "{error}. To list the writes that only this disk has, first run `duetd {options} --dump >{file}`, and then, as an \
-         administrator, `duet recover --compare {file}`"
+         administrator, `duet recover --compare {file}`. If no majority is left, `duet recover --help` comes before that"
     );
     // The store has the refusal, too. Without this file, the operator must move the store away.
     fs::write(config.data_dir.join(REFUSED), format!("{text}\n")).ok();

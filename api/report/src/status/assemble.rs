@@ -46,12 +46,14 @@ pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) ->
     cluster.add_problems(held_back.map(|(name, why)| format!("{name} serves no clients: {why}")));
 
     cluster.last_snapshot_ms = answered().filter_map(|report| report.last_snapshot_ms).max();
-    let is_recent = |time_ms| now.saturating_sub(Duration::from_millis(time_ms)) <= SNAPSHOT_AGE;
+    // The snapshot has its date from the cluster, whose clocks may differ from this machine's.
+    let date = newest(reports).and_then(|report| report.date_ms).map_or(now, Duration::from_millis);
+    let is_recent = |time_ms| date.saturating_sub(Duration::from_millis(time_ms)) <= SNAPSHOT_AGE;
     let has_data = topology.namespaces.iter().any(|info| !info.name.is_system());
     cluster.lacks_snapshot =
         has_data && answered().next().is_some() && !cluster.last_snapshot_ms.is_some_and(is_recent);
     if let Some(time_ms) = cluster.last_snapshot_ms {
-        let age = span((now.as_millis() as u64).saturating_sub(time_ms));
+        let age = span((date.as_millis() as u64).saturating_sub(time_ms));
         cluster.notes.push(format!("the last complete snapshot is {age} old"));
     }
     cluster.notes.extend(newest(reports).into_iter().flat_map(|report| clock_notes(report, now.as_millis() as u64)));

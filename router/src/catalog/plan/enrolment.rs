@@ -72,6 +72,9 @@ pub(super) fn administer(view: &View, request: &EnrolmentAdmin, now_ms: u64) -> 
 fn invite(view: &View, secret: Fingerprint, new: &Invitation, now_ms: u64) -> Result<Plan, Error> {
     let replaced = if let Invitee::Node { replaces, .. } = new.invitee { replaces } else { None };
     match replaced {
+        Some(node) if view.has_left(node) => {
+            return Err(invalid(format!("node {node} has left the cluster; invite its successor without --replace")));
+        }
         Some(node) if !view.is_active(node) => return Err(Error::NodeNotFound { node }),
         Some(_) if new.uses > 1 => return Err(invalid("an invitation that replaces a node has one use".into())),
         _ => {}

@@ -103,6 +103,11 @@ fn a_cluster_from_a_wrong_clock_gets_right_dates_and_its_snapshot_keeps_them() -
         a.set_up("duetd init $LOOPBACK")?;
         a.run("duet ns create logins; duet put logins ada x --ttl 1d; duet add logins visits 1 --ttl 1d")?;
         a.run("duet snapshot save early")?;
+        if wrong_s < 0 {
+            let by_right_clock = a.run("env -u LD_PRELOAD duet status || true")?;
+            ensure!(by_right_clock.contains("behind this machine's"), "{by_right_clock}");
+            ensure!(!by_right_clock.contains("no complete snapshot"), "{by_right_clock}");
+        }
 
         a.set_clock(0)?;
         a.await_status("the dates follow", |status| status["notes"].to_string().contains("most nodes were set"))?;
