@@ -116,6 +116,8 @@ pub enum Planted {
     RefusedTtlsEnd,
     /// Lets a watcher keep the end of a typed value that its cut-off node has only assumed.
     AssumedEndsStay,
+    /// Leaves hidden rows out of a quota although they have gone since their count.
+    HiddenRowsStay,
     /// Gives a value its plain TTL while the time runs fast.
     TtlsNotStretched,
     /// Lets a node that is its own majority serve before a peer or its original could refuse it.

@@ -26,7 +26,8 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    Amount, Body, Epoch, KeyRange, NamespaceId, Record, Stamp, Summary, Token, WatchPosition, portion::Portion, row,
+    Amount, Body, Epoch, Hidden, KeyRange, NamespaceId, Record, Stamp, Summary, Token, WatchPosition,
+    portion::Portion, row,
 };
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -40,6 +41,7 @@ use self::{
     waiting::Waiting,
     writes::Writes,
 };
+use crate::Table;
 
 /// The memory of all feeds together, in bytes, unless the node has little.
 const ALL_BYTES: usize = 64 << 20;
@@ -186,6 +188,7 @@ struct FeedState {
     indexed: u64,
     waiting: Waiting,
     amount: Amount,
+    freed: Hidden,
     ends: Ends,
     writes: Writes,
     /// Whether commits were dropped for lack of room, since the feed has begun.
@@ -257,6 +260,7 @@ impl Feed {
             indexed: 0,
             waiting: Waiting::default(),
             amount: Amount::default(),
+            freed: Hidden::default(),
             ends: Ends::default(),
             writes: Writes::default(),
             has_overflowed: false,
@@ -271,8 +275,16 @@ impl Feed {
     }
 
     /// Notes how much data the replica has. An engine calls this before it answers the writes that the numbers include.
-    pub fn set_amount(&self, summary: &Summary, bytes: Option<u64>) {
-        self.lock().amount = Amount { digest: summary.digest, keys: summary.keys, bytes };
+    pub fn set_amount(&self, summary: &Summary, table: Option<&Table>) {
+        let mut state = self.lock();
+        state.amount = Amount { digest: summary.digest, keys: summary.keys, bytes: table.and_then(Table::size) };
+        state.freed = table.map_or(state.freed, Table::freed);
+    }
+
+    /// Returns [`Table::freed`] as of the amount.
+    #[must_use]
+    pub fn freed(&self) -> Hidden {
+        self.lock().freed
     }
 
     /// Returns how much data the replica has.

@@ -22,7 +22,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use duet_proto::{Hlc, KeyRange, Kind, NamespaceId, Record, RecordError, Stamp, Summary, next_key, row};
+use duet_proto::{Hidden, Hlc, KeyRange, Kind, NamespaceId, Record, RecordError, Stamp, Summary, next_key, row};
 use parking_lot::{Mutex, MutexGuard};
 
 use self::{gaps::Gaps, key_lists::KeyLists, size::Size};
@@ -79,6 +79,7 @@ pub struct Table {
     gaps: Mutex<Gaps>,
     key_lists: KeyLists,
     tallies: Mutex<Tallies>,
+    freed: Hidden,
 }
 
 impl Table {
@@ -106,6 +107,7 @@ impl Table {
             gaps: Mutex::default(),
             key_lists: KeyLists::default(),
             tallies: Mutex::default(),
+            freed: Hidden::default(),
         };
         table.find_deadline(view, &layout::expiry_prefix(namespace))?;
         table.litter_from = table.typed.then(|| layout::litter_prefix(namespace));
@@ -262,6 +264,11 @@ impl Table {
         if old.is_none() || new.is_none() {
             self.key_lists.update(&key, new.is_some());
         }
+        if row::is_reserved(&key) {
+            let (before, after) = (live_size(&key, old), live_size(&key, new.as_ref()));
+            self.freed.keys += u64::from(before > 0 && after == 0);
+            self.freed.bytes += before.saturating_sub(after);
+        }
         self.tallies.get_mut().replace(&key, old);
         summary.replace(&key, old, new.as_ref());
         self.size.replace(&key, old, new.as_ref());
@@ -381,6 +388,12 @@ impl Table {
     #[must_use]
     pub fn size(&self) -> Option<u64> {
         self.size.bytes()
+    }
+
+    /// Returns the rows and bytes that reserved keys have lost since the table was opened. No more hidden ones have gone.
+    #[must_use]
+    pub fn freed(&self) -> Hidden {
+        self.freed
     }
 
     /// If the size is unknown, reads a further page of records. Changes may continue between the pages.

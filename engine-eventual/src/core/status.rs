@@ -137,7 +137,7 @@ impl Replica {
 
     /// Tells the feed how much data there is. No step may be under way.
     pub fn publish_amount(&self, feed: &duet_store::Feed) {
-        feed.set_amount(&self.state.synced.summary, self.table.as_ref().and_then(Table::size));
+        feed.set_amount(&self.state.synced.summary, self.table.as_ref());
     }
 
     /// Returns the rest of the first copy in records, or that of a long session.

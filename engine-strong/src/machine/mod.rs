@@ -408,7 +408,7 @@ impl Machine {
     /// Tells the feed how much data there is, unless the records belong to the next epoch.
     pub(crate) fn publish_amount(&self, feed: &duet_store::Feed) {
         if self.state.sealed.is_none() {
-            feed.set_amount(&self.state.summary, self.table.size());
+            feed.set_amount(&self.state.summary, Some(&self.table));
         }
     }
 

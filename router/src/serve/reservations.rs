@@ -27,7 +27,10 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Serving, storage};
+use super::{
+    Serving,
+    storage::{self, HiddenRows},
+};
 use crate::{
     catalog::NamespaceRecord,
     cluster::{Cluster, engines},
@@ -187,11 +190,13 @@ pub(super) async fn reserve<'a>(
     }
     let size = &mut |read| sizes.get(&read).copied().flatten();
     let exact = growth(&request.op, size);
-    let reserve =
-        |growth, hidden| serving.reservations.reserve(record.id, quota, growth, || stored().without(hidden));
+    let reserve = |growth, hidden: HiddenRows| {
+        let counted = || stored().without(hidden.at_least(cluster, record.id));
+        serving.reservations.reserve(record.id, quota, growth, counted)
+    };
     let mut hidden = storage::hidden(serving, record, false).await?;
     let mut space = reserve(exact, hidden);
-    if matches!(space, Err(QuotaLimit::Keys(_))) && meter.has_new_receipts.swap(false, Relaxed) {
+    if space.is_err() && (meter.has_new_receipts.swap(false, Relaxed) || hidden.are_uncertain(cluster, record.id)) {
         hidden = storage::hidden(serving, record, true).await?;
         space = reserve(exact, hidden);
     }

@@ -14,7 +14,7 @@ use std::{
 
 use duet_engine_strong::Handle as Strong;
 use duet_proto::{
-    DataRequest, Error, Hidden, Mode, NamespaceId, NamespaceName, Op, QuotaLimit, Storage, planted_bug,
+    DataRequest, EpochId, Error, Hidden, Mode, NamespaceId, NamespaceName, Op, QuotaLimit, Storage, planted_bug,
 };
 use duet_store::{StoreError, disk_space, only_deletes};
 use parking_lot::Mutex;
@@ -26,7 +26,7 @@ use tokio::{
 use super::{Serving, reservations};
 use crate::{
     catalog::{NamespaceRecord, View},
-    cluster::engines,
+    cluster::{Cluster, engines},
 };
 
 /// Long reads of one namespace that run at the same time.
@@ -54,9 +54,36 @@ pub(crate) struct Meter {
     /// The bytes that this node has admitted since it measured `space`.
     admitted: AtomicU64,
     reclaimed: Mutex<Option<Instant>>,
-    hidden: Cached<Hidden>,
+    hidden: Cached<HiddenRows>,
     /// Whether writes with a receipt or a mark have passed since `hidden` was measured for a refusal.
     pub(super) has_new_receipts: AtomicBool,
+}
+
+/// A count of the rows that the quotas of keys and bytes leave out.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct HiddenRows {
+    counted: Hidden,
+    /// The table's [freed rows](duet_store::Table::freed) before the count.
+    freed: Hidden,
+}
+
+impl HiddenRows {
+    /// Returns the rows that are certainly still there. With those that have gone, a write would pass a full quota.
+    pub(super) fn at_least(self, cluster: &Cluster, id: NamespaceId) -> Hidden {
+        planted_bug!(cluster, HiddenRowsStay, return self.counted);
+        let freed = cluster.strong.feed(id).freed();
+        let left =
+            |counted: u64, then, now: u64| now.checked_sub(then).map_or(0, |gone| counted.saturating_sub(gone));
+        Hidden {
+            keys: left(self.counted.keys, self.freed.keys, freed.keys),
+            bytes: left(self.counted.bytes, self.freed.bytes, freed.bytes),
+        }
+    }
+
+    /// Returns whether a new count may find more than [`HiddenRows::at_least`].
+    pub(super) fn are_uncertain(self, cluster: &Cluster, id: NamespaceId) -> bool {
+        self.at_least(cluster, id) != self.counted
+    }
 }
 
 /// The result of a measurement, and the end of its validity.
@@ -188,14 +215,21 @@ pub(crate) fn last_known(serving: &Arc<Serving>) -> Vec<Storage> {
 }
 
 /// Returns the rows that the quotas of keys and bytes leave out. A strong namespace sweeps them at once.
-pub(super) async fn hidden(serving: &Serving, record: &NamespaceRecord, is_outdated: bool) -> Result<Hidden, Error> {
+pub(super) async fn hidden(
+    serving: &Serving,
+    record: &NamespaceRecord,
+    is_outdated: bool,
+) -> Result<HiddenRows, Error> {
+    let cluster = &*serving.cluster;
     let id = record.id;
-    serving
-        .meters
-        .of(id)
-        .hidden
-        .get(|_| !is_outdated, engines::off_thread(&serving.cluster, move |strong| strong.hidden(id)))
-        .await
+    let count = async {
+        let freed = cluster.strong.feed(id).freed();
+        if record.mode == Mode::Strong {
+            cluster.strong.write_applied(EpochId { namespace: id, epoch: record.epoch }).await;
+        }
+        Ok(HiddenRows { counted: engines::off_thread(cluster, move |strong| strong.hidden(id)).await?, freed })
+    };
+    serving.meters.of(id).hidden.get(|_| !is_outdated, count).await
 }
 
 /// Returns the space of one namespace, or of all with a quota of space.
@@ -213,7 +247,7 @@ pub(crate) async fn list(
         }
         let mut storage = Storage { namespace: name.clone(), quota, disk: None, hidden: Hidden::default() };
         if engines::serves(&serving.cluster, record) {
-            storage.hidden = hidden(serving, record, false).await?;
+            storage.hidden = hidden(serving, record, false).await?.at_least(&serving.cluster, record.id);
             if only.is_some() || quota.is_some() {
                 storage.disk = Some(disk_space(serving, record.id, quota.unwrap_or(u64::MAX)).await?);
             }

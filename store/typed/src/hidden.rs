@@ -1,11 +1,11 @@
 //! The rows that wait for their sweep. Users can neither see nor delete them, so the quotas of keys and bytes leave them
-//! out. Receipts and the marks of outboxes take space, but are no keys either.
+//! out. So they do with the marks of outboxes and the copies of refusals. Receipts take space, but are no keys.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use duet_proto::{Hidden, KeyRange, NamespaceId, Record, row};
-use duet_store::{Family, View, layout};
+use duet_store::{Family, View, layout, live_size};
 
 use crate::{
     Fault, Rows, Stored,
@@ -25,10 +25,13 @@ pub fn hidden(view: &dyn View, namespace: NamespaceId) -> Result<Hidden, Fault> 
     let rows = Stored::new(view, namespace);
     let mut hidden = Hidden::default();
     keys.into_iter().try_for_each(|key| count_value(&rows, key, &mut hidden))?;
-    for prefix in [row::RECEIPTS, row::OUTBOX_MARKS] {
-        for found in rows.range(&KeyRange::prefix(prefix))? {
-            hidden.keys += u64::from(found?.1.live().is_some());
-        }
+    for found in rows.range(&KeyRange::prefix(row::RECEIPTS))? {
+        hidden.keys += u64::from(found?.1.live().is_some());
+    }
+    for found in rows.range(&KeyRange::prefix(row::OUTBOX_MARKS))? {
+        let (key, record) = found?;
+        hidden.keys += u64::from(record.live().is_some());
+        hidden.bytes += live_size(&key, Some(&record));
     }
     Ok(hidden)
 }

@@ -223,8 +223,14 @@ async fn find(namespace: &Namespace, ticket: Ticket) -> Result<DeferredWrite, Fa
 }
 
 async fn run_again(namespace: &Namespace, ticket: Ticket, printer: Printer) -> Result<(), Failure> {
-    match namespace.run_again(&find(namespace, ticket).await?).await {
+    let write = find(namespace, ticket).await?;
+    match namespace.run_again(&write).await {
         Ok(done) => {
+            if write.cause.otherwise_ran {
+                say(format!(
+                    "warning: the else of {ticket} had run, and its changes stay; undo them if they are wrong now"
+                ));
+            }
             let document = json!({ "ticket": ticket.to_string(), "version": done.stamp.to_string() });
             printer.answer(&document, || format!("the write {ticket} has run"))
         }

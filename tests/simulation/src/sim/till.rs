@@ -10,7 +10,7 @@ use duet_client::{
     ActionResult, Check, Element, Failed, Fate, KeyRange, Mirror, Namespace, NewNamespace, SettingsChange, Submitted,
     Ticket,
 };
-use duet_proto::{Action, Listed, NodeId, Role, portion::Shrunk};
+use duet_proto::{Action, Listed, NodeId, Quota, Role, portion::Shrunk};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep};
@@ -250,6 +250,7 @@ pub fn run_rivals(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             write_on_both_sides(&mut sites, round, &mut rng).await?;
         }
         outlive_ttls(&mut sites).await?;
+        refuse_near_a_quota(&mut sites).await?;
         turn_the_setting_off(&mut sites).await?;
         restore_a_refusal(&mut sites).await?;
 
@@ -391,6 +392,34 @@ async fn restore_a_refusal(sites: &mut Sites) -> Result<(), String> {
     until(async || has_fate("refused").await).await?;
     until(async || stock.dismiss_deferred(write.ticket).await.map_err(text)).await?;
     has_fate("dismissed").await
+}
+
+/// Refusals take no part of a quota, and their dismissal frees none.
+async fn refuse_near_a_quota(sites: &mut Sites) -> Result<(), String> {
+    sites.run.create("small", NewNamespace::strong()).await?;
+    sites.run.admin.change_settings("small", SettingsChange::default().deferred(true)).await.map_err(text)?;
+    let quota = Quota { keys: Some(3), bytes: Some(20), ..Quota::default() };
+    sites.run.admin.set_quota("small", quota).await.map_err(text)?;
+    let till = sites.run.world.client(TILL, Role::Client).await?.namespace("small").map_err(text)?;
+    let till = till.on(NodeId(WAREHOUSE));
+    let office = sites.run.world.client(OFFICE, Role::Admin).await?.namespace("small").map_err(text)?;
+    until(async || till.put("a", "1").await.map_err(text)).await?;
+
+    sites.drop_link().await;
+    for _ in 0..3 {
+        drop(till.batch().put("a", "2").run_or_defer().await.map_err(text)?);
+    }
+    until(async || office.put("a", "3").await.map_err(text)).await?;
+    sites.set_link(true);
+    let refused = drained(&till).await?;
+    check(refused.len() == 3, "the site has replaced a value that it has not seen")?;
+
+    until(async || till.put("b", "1").await.map_err(|error| format!("refusals fill a quota: {error}"))).await?;
+    for write in refused {
+        check(till.put("c", "1").await.is_err(), "a write has passed a full quota")?;
+        till.dismiss_deferred(write.ticket).await.map_err(text)?;
+    }
+    Ok(())
 }
 
 /// The first committed sum after the outage must include all tickets.

@@ -146,6 +146,7 @@ planted! {
     a_replay_without_conditions: deferred, Router::ReplaysWithoutConditions, ["its node had not seen"];
     equal_values_that_count_as_seen: deferred_rivals, Router::ValuesAreIdentities, ["its node had not seen"];
     deletes_that_count_as_expiries: deferred_rivals, Router::AbsenceIsExpiry, ["brought back"];
+    dismissals_that_free_a_quota: deferred_rivals, Router::HiddenRowsStay, ["has passed a full quota"];
     a_refused_ttl_that_ends_additions: deferred_rivals, Router::RefusedTtlsEnd, ["a refused TTL"];
     a_mirror_that_misses_a_renewal: deferred_rivals, Router::AssumedEndsStay, ["that has not ended"];
     an_ended_cart_that_returns: deferred_leftovers, Router::ReplaysSpanEnds, ["around their ends"];
