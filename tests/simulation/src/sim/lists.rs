@@ -1,6 +1,6 @@
 //! Lists and counts with random options, beside a model: in both modes, as of a revision, and through a switch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duet_client::{KeyRange, List, Listed, Namespace, NewNamespace, Retention};
 use duet_proto::Mode;
@@ -38,6 +38,7 @@ pub fn run_lists(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         change(&files, &mut model, rng).await?;
         compare(&files, &model, rng).await?;
         compare(&past, &earlier, rng).await?;
+        follow_size(&files, rng).await?;
 
         let mut begun = files.list(KeyRange::all()).with_types().reverse().page(2);
         begun.next().await.transpose().map_err(text)?;
@@ -49,6 +50,7 @@ pub fn run_lists(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         run.world.shut_down(3).await;
         change(&files, &mut model, rng).await?;
         compare(&files, &model, rng).await?;
+        follow_size(&files, rng).await?;
         run.world.boot(3).await?;
         run.finish().await
     })
@@ -76,6 +78,28 @@ async fn change(files: &Namespace, model: &mut Model, rng: &mut ChaCha8Rng) -> R
         }
     }
     Ok(())
+}
+
+/// Asks for the size of a large set between its changes, and after its deletion.
+async fn follow_size(files: &Namespace, rng: &mut ChaCha8Rng) -> Result<(), String> {
+    let tags = files.set("tags");
+    let mut members = BTreeSet::new();
+    for changes in [200, 1, 1, 5, 20] {
+        let mut batch = files.batch();
+        for member in BTreeSet::from_iter((0..changes).map(|_| rng.random_range(0..300).to_string())) {
+            if members.remove(&member) {
+                batch = batch.remove_member("tags", member);
+            } else {
+                batch = batch.add_member("tags", member.clone());
+                members.insert(member);
+            }
+        }
+        until(async || batch.clone().run().await.map_err(text)).await?;
+        let size = tags.size().await.map_err(text)?;
+        check(size == members.len() as u64, &format!("a set of {} has the size {size}", members.len()))?;
+    }
+    tags.delete().await.map_err(text)?;
+    check(tags.size().await.map_err(text)? == 0, "a deleted set has a size")
 }
 
 async fn compare(files: &Namespace, model: &Model, rng: &mut ChaCha8Rng) -> Result<(), String> {

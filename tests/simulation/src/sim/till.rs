@@ -252,8 +252,8 @@ pub fn run_rivals(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         outlive_ttls(&mut sites).await?;
         refuse_near_a_quota(&mut sites).await?;
         turn_the_setting_off(&mut sites).await?;
-        restore_a_refusal(&mut sites).await?;
 
+        sites.run.admin.change_settings("stock", SettingsChange::default().deferred(true)).await.map_err(text)?;
         sites.drop_link().await;
         let Ok(Submitted::Deferred(ticket)) = sites.till.batch().add("new", 1).run_or_defer().await else {
             return Err("the site does not defer a write".into());
@@ -266,6 +266,7 @@ pub fn run_rivals(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             refused.iter().any(|write| write.ticket == ticket),
             "a ticket has vanished under the mark of another cluster",
         )?;
+        restore_a_refusal(&mut sites).await?;
         sites.run.world.stop();
         Ok(())
     })
@@ -377,7 +378,6 @@ async fn outlive_ttls(sites: &mut Sites) -> Result<(), String> {
 
 /// Restores the namespace as it was before a refused write ran again. The write must be refused once more.
 async fn restore_a_refusal(sites: &mut Sites) -> Result<(), String> {
-    sites.run.admin.change_settings("stock", SettingsChange::default().deferred(true)).await.map_err(text)?;
     let stock = sites.run.client.namespace("stock").map_err(text)?;
     let write = drained(&stock).await?.pop().ok_or("no write was refused")?;
     let saved = Saved::take(&sites.run.client).await?;

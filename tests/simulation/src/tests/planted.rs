@@ -173,7 +173,7 @@ planted! {
     a_watch_that_skips_missed_pages: lasting_watches, Router::OnePageOfMissed, ["the watcher has"];
     a_holder_that_misses_its_loss: locks_beside_data, WayIn::LocksUnwatched, ["has not noticed"];
     a_list_of_one_page: lists, WayIn::ListsHaveOnePage, ["the list"];
-    a_size_that_follows_no_change: product, WayIn::SizesStand, ["has the size"];
+    a_size_that_follows_no_change: lists, WayIn::SizesStand, ["has the size"];
     an_http_write_that_runs_again: http, WayIn::HttpRepeatsWrites, ["the additions"];
     a_key_on_a_node_without_the_secret: joining_node, Router::Gate(Gate::KeysWithoutSecret), ["has run twice"];
     an_import_that_adds: imports, WayIn::ImportsAdd, ["the imports have left"];
