@@ -11,7 +11,10 @@
 //!
 //! Compaction is a command in the log, so that all replicas have the same rows.
 
-use std::{cmp::Ordering, collections::BTreeMap};
+use std::{
+    cmp::Ordering,
+    collections::{BTreeMap, btree_map},
+};
 
 use bytes::Bytes;
 use duet_proto::{
@@ -309,9 +312,9 @@ fn replaced_lately(
     let mut before = Overlay::new();
     for row in changes {
         let (revision, key) = split_revision_key(&row)?;
-        if !before.contains_key(&key) {
-            let old = replaced_record(view, namespace, &key, revision)?;
-            before.insert(key, old);
+        if let btree_map::Entry::Vacant(first) = before.entry(key) {
+            let old = replaced_record(view, namespace, first.key(), revision)?;
+            first.insert(old);
         }
     }
     Ok(Some(before))
