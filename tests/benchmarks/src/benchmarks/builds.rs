@@ -30,8 +30,10 @@ pub(crate) async fn run(options: Options, other: PathBuf) -> Result<()> {
         nodes.namespace_for_etcd("etcd").await?;
         let etcd = Connection::open_all(&nodes.urls(), 8).await?;
         let strong = nodes.namespace("strong", NewNamespace::strong()).await?;
-        let eventual = nodes.namespace("eventual", NewNamespace::eventual()).await?;
-        let typed = nodes.namespace("typed", NewNamespace::eventual()).await?;
+        // The default number of copies differs between releases.
+        let one_copy = || NewNamespace { copies: 1, ..NewNamespace::eventual() };
+        let eventual = nodes.namespace("eventual", one_copy()).await?;
+        let typed = nodes.namespace("typed", one_copy()).await?;
         let counters = typed.iter().cloned().map(Counters).collect();
         let small_sets = typed.iter().cloned().map(SmallSets).collect();
         let loads = [
