@@ -16,7 +16,7 @@ pub struct KeyScan {
     pub folders_after: Option<u32>,
     /// Whether counters, sets and maps are listed beside the plain values.
     pub with_types: bool,
-    /// Whether the page has only its count.
+    /// Whether the page has only its count. The count may exceed the limit of the page.
     pub count_only: bool,
     /// The limits of the page. Its last key may exceed them.
     pub limit: ScanLimit,

@@ -352,6 +352,12 @@ impl Op {
         if let Op::Watch(watch) | Op::WatchAll(watch) = self { Some(watch) } else { None }
     }
 
+    /// Returns whether the operation asks only for the number of keys or elements.
+    #[must_use]
+    pub fn is_count(&self) -> bool {
+        matches!(self, Op::List(scan) if scan.count_only) || matches!(self, Op::Items(scan) if scan.count_only)
+    }
+
     /// Returns the size of the keys and values that the operation may write, in bytes.
     #[must_use]
     pub fn written_bytes(&self) -> usize {

@@ -56,6 +56,8 @@ pub enum WayInBug {
     ListsHaveOnePage,
     /// Answers the size of a set or a map from its first count.
     SizesStand,
+    /// Keeps the count of a part although a write has changed that part.
+    CountsStand,
 }
 
 impl WayInBug {

@@ -50,6 +50,13 @@ pub enum Edit {
     DeleteRange(Family, Bytes, Bytes),
 }
 
+impl Edit {
+    pub(crate) fn family(&self) -> Family {
+        let (Edit::Put(family, ..) | Edit::Delete(family, _) | Edit::DeleteRange(family, ..)) = self;
+        *family
+    }
+}
+
 /// A list of changes that is applied atomically and in order. If two changes concern the same key,
 /// the later one wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,6 +70,11 @@ impl Batch {
     #[must_use]
     pub fn new() -> Batch {
         Batch::default()
+    }
+
+    /// Makes room for a number of further changes.
+    pub fn reserve(&mut self, changes: usize) {
+        self.edits.reserve(changes);
     }
 
     /// Sets a key.
@@ -93,6 +105,10 @@ impl Batch {
 
     /// Appends the changes of `later`.
     pub fn append(&mut self, mut later: Batch) {
+        if self.edits.is_empty() {
+            *self = later;
+            return;
+        }
         self.bytes += later.bytes;
         self.edits.append(&mut later.edits);
     }

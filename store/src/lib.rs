@@ -38,6 +38,7 @@ mod clock;
 mod committer;
 pub mod conflicts;
 mod copies;
+mod counts;
 mod disk;
 pub mod disk_space;
 mod drivers;
@@ -68,6 +69,7 @@ pub use busy::{Busy, BusyTime};
 pub use clock::{NodeClock, Reading, SharedTime, Standing, SystemClock, Uptime, WallClock};
 pub use committer::{CommitStats, Committed, Committer, Rider, Submission};
 pub use copies::{Copies, Remaining};
+pub use counts::{Count, Counts};
 pub use disk::{DiskFull, DiskGuard, only_deletes};
 pub use drivers::Drivers;
 pub use error::StoreError;
@@ -81,7 +83,7 @@ pub use latencies::DiskLatencies;
 pub use page::scan_page;
 pub use pause::{Pause, pausable};
 pub use prefetch::{prefetch, prefetch_later, prefetch_soon, read_ahead};
-pub use records::{Found, Overlay, PlainCount, Records, count_plain, plain_records, records, records_reverse};
+pub use records::{Found, Overlay, Records, count_first, count_plain, plain_records, records, records_reverse};
 pub use store::{FamilyTables, Level, RowRange, Scan, Snapshot, Store, StoreStats, Tables, View, Visitor};
 pub use table::{
     ReadError, SideCache, Table, Tallies, Tally, exact_size, live_size, put_size, read_record, recount, stored_size,

@@ -10,12 +10,14 @@ use parking_lot::{Mutex, MutexGuard};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use crate::{Batch, Edit, Family, Scan, SideCache, Snapshot, Store, StoreError, StoreStats, View};
+use crate::{
+    Batch, Counts, Edit, Family, Scan, SideCache, Snapshot, Store, StoreError, StoreStats, View, counts::CountedParts,
+};
 
 /// The tables as persistent maps, and the number of batches in them. A snapshot is then free, and a
-/// crash chooses between two versions.
+/// crash chooses between two versions. A snapshot also has its counts.
 #[derive(Clone, Default)]
-struct Tables([OrdMap<Bytes, Bytes>; Family::ALL.len()], u64);
+struct Tables([OrdMap<Bytes, Bytes>; Family::ALL.len()], u64, Option<Counts>);
 
 impl Tables {
     fn family(&self, family: Family) -> &OrdMap<Bytes, Bytes> {
@@ -59,6 +61,10 @@ impl View for Tables {
 
     fn side_cache(&self) -> Option<Arc<dyn SideCache>> {
         Some(Arc::new(SmallCache::default()))
+    }
+
+    fn counts(&self) -> Option<Counts> {
+        self.2.clone()
     }
 }
 
@@ -161,6 +167,7 @@ struct State {
 /// only [`StoreError::Closed`], so that tasks from before the crash cannot use the new store.
 pub struct MemoryStore {
     state: Mutex<State>,
+    counted: Arc<CountedParts>,
 }
 
 impl fmt::Debug for MemoryStore {
@@ -185,7 +192,7 @@ impl MemoryStore {
         let opened = tables.1;
         let now = tables.clone();
         let state = State { now, durable: tables, opened, free: MemoryStore::FREE, ..State::default() };
-        Arc::new(MemoryStore { state: Mutex::new(state) })
+        Arc::new(MemoryStore { state: Mutex::new(state), counted: Arc::default() })
     }
 
     /// Cuts the power. A prefix of the unsynced writes survives, chosen by `seed`, because the end
@@ -317,6 +324,11 @@ impl View for MemoryStore {
     fn side_cache(&self) -> Option<Arc<dyn SideCache>> {
         self.lock().now.side_cache()
     }
+
+    fn counts(&self) -> Option<Counts> {
+        // A count from a crashed store must fail like its other reads.
+        self.lock().alive().is_ok().then(|| self.counted.for_view())
+    }
 }
 
 impl Store for MemoryStore {
@@ -327,6 +339,7 @@ impl Store for MemoryStore {
         state.trigger(Fault::Full, StoreError::Full { what: "a write found no room, as asked".into() })?;
         state.stats.writes += 1;
         state.stats.written_bytes += batch.bytes() as u64;
+        let _writing = self.counted.begin_write(&batch);
         state.now.apply(&batch);
         state.unsynced.push(batch);
         Ok(())
@@ -355,7 +368,9 @@ impl Store for MemoryStore {
     }
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {
-        Arc::new(self.lock().now.clone())
+        let counts = self.counts();
+        let Tables(families, batches, _) = self.lock().now.clone();
+        Arc::new(Tables(families, batches, counts))
     }
 
     fn free_space(&self) -> Result<u64, StoreError> {

@@ -5,7 +5,7 @@ use std::{cmp::Ordering, collections::BTreeMap, iter::Peekable};
 use bytes::Bytes;
 use duet_proto::{KeyRange, NamespaceId, Record, RecordError, row};
 
-use crate::{Family, Scan, StoreError, View, layout};
+use crate::{Count, Family, Scan, StoreError, View, layout};
 
 /// Records that differ from those in the store. `None` means that the key has no record.
 pub type Overlay = BTreeMap<Bytes, Option<Record>>;
@@ -60,47 +60,47 @@ pub fn plain_records<'a>(
     })
 }
 
-/// The result of [`count_plain`].
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct PlainCount {
-    /// The number of values.
-    pub values: u64,
-    /// If the count has ended early: the first key that it has left out.
-    pub next: Option<Bytes>,
-}
-
-/// Counts the plain values of a range without copying or decoding them. It passes at most `most` records.
+/// Counts all plain values of a range.
 ///
 /// # Errors
 /// If the store cannot be read.
-pub fn count_plain(
+pub fn count_plain(view: &dyn View, namespace: NamespaceId, range: &KeyRange) -> Result<u64, StoreError> {
+    let count_first = |range: &KeyRange, most| count_first(view, namespace, range, most);
+    let count = |part| match view.counts() {
+        Some(counts) => counts.count(namespace, &part, u64::MAX, count_first),
+        None => count_first(&part, u64::MAX),
+    };
+    row::plain_parts(range).map(|part| Ok(count(part)?.found)).sum()
+}
+
+/// Counts the live records among the first records of a range, without copying or decoding them.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn count_first(
     view: &dyn View,
     namespace: NamespaceId,
     range: &KeyRange,
-    mut most: u64,
-) -> Result<PlainCount, StoreError> {
-    let mut values = 0;
-    for part in row::plain_parts(range) {
-        let (from, to) = rows_of(namespace, &part);
-        let mut next = None;
-        view.visit(Family::Data, &from, &to, &mut |row, record| {
-            if most == 0 {
-                next = Some(Bytes::copy_from_slice(row));
-                return false;
-            }
-            most -= 1;
-            values += u64::from(!layout::is_tombstone(record));
-            true
-        })?;
-        if let Some(row) = next {
-            return Ok(PlainCount { values, next: Some(layout::split_data_key(&row)?.1) });
+    most: u64,
+) -> Result<Count, StoreError> {
+    let (from, to) = rows_of(namespace, range);
+    let mut count = Count::default();
+    let mut next = None;
+    view.visit(Family::Data, &from, &to, &mut |row, record| {
+        if count.passed == most {
+            next = Some(Bytes::copy_from_slice(row));
+            return false;
         }
-    }
-    Ok(PlainCount { values, next: None })
+        count.passed += 1;
+        count.found += u64::from(!layout::is_tombstone(record));
+        true
+    })?;
+    count.next = next.map(|row| layout::split_data_key(&row)).transpose()?.map(|(_, key)| key);
+    Ok(count)
 }
 
 /// Returns the first row of a range of keys, and the first one after it.
-fn rows_of(namespace: NamespaceId, range: &KeyRange) -> (Bytes, Bytes) {
+pub(crate) fn rows_of(namespace: NamespaceId, range: &KeyRange) -> (Bytes, Bytes) {
     let to = match &range.end {
         Some(end) => layout::data_key(namespace, end),
         None => layout::after_prefix(&layout::namespace_prefix(namespace)),
@@ -122,6 +122,10 @@ impl<'a> Records<'a> {
         let (from, to) = rows_of(namespace, range);
         let stored: Scan<'a> = match reverse {
             _ if from >= to => Box::new(std::iter::empty()),
+            // An iterator passes neither the row cache nor the bloom filters.
+            _ if range.only_key().is_some() => {
+                Box::new(view.get(Family::Data, &from)?.map(|record| Ok((from, record))).into_iter())
+            }
             true => view.scan_reverse(Family::Data, &from, Some(&to))?,
             false => view.scan(Family::Data, &from, Some(&to))?,
         };
@@ -180,7 +184,7 @@ mod tests {
         #[test]
         fn a_count_finds_the_values_of_a_list(
             stored in prop::collection::btree_map(0u8..9, any::<bool>(), 0..9),
-            (from, to, most) in (0u8..9, prop::option::of(0u8..10), 0..9usize),
+            (from, to) in (0u8..9, prop::option::of(0u8..10)),
         ) {
             let store = MemoryStore::new();
             let mut batch = Batch::new();
@@ -193,10 +197,9 @@ mod tests {
             store.write(batch).unwrap();
 
             let range = KeyRange { start: vec![from].into(), end: to.map(|to| vec![to].into()) };
-            let mut listed = plain_records(&*store, NamespaceId(7), &range, Overlay::new()).map(Result::unwrap);
-            let values = listed.by_ref().take(most).filter(|(_, record)| record.as_ref().unwrap().live().is_some());
-            let expected = PlainCount { values: values.count() as u64, next: listed.next().map(|(key, _)| key) };
-            prop_assert_eq!(count_plain(&*store, NamespaceId(7), &range, most as u64), Ok(expected));
+            let listed = plain_records(&*store, NamespaceId(7), &range, Overlay::new()).map(Result::unwrap);
+            let values = listed.filter(|(_, record)| record.as_ref().unwrap().live().is_some());
+            prop_assert_eq!(count_plain(&*store, NamespaceId(7), &range), Ok(values.count() as u64));
         }
 
         #[test]

@@ -54,8 +54,8 @@ use self::{
     watermark::Watermark,
 };
 use crate::{
-    Batch, Edit, Family, FamilyTables, Level, RowRange, Scan, SideCache, Snapshot, Store, StoreError, StoreStats,
-    Tables, View, Visitor, blocking_wait::blocking_wait, row_cache::RowCache,
+    Batch, Counts, Edit, Family, FamilyTables, Level, RowRange, Scan, SideCache, Snapshot, Store, StoreError,
+    StoreStats, Tables, View, Visitor, blocking_wait::blocking_wait, counts::CountedParts, row_cache::RowCache,
 };
 
 /// The resources of the store. It uses them only as needed: an idle node stays well below 100 MiB.
@@ -103,6 +103,7 @@ pub struct RocksStore {
     row_cache: Arc<RowCache>,
     cold: Arc<Cold>,
     sparse: Arc<Mutex<SparseRanges>>,
+    counted: Arc<CountedParts>,
 
     /// Whether writes must wait, because compaction is behind.
     writes_wait: AtomicBool,
@@ -167,6 +168,7 @@ impl RocksStore {
             row_cache: Arc::new(RowCache::new(options.cache_bytes / 4 * 3)),
             cold: Arc::default(),
             sparse: Arc::default(),
+            counted: Arc::default(),
 
             writes_wait: AtomicBool::new(false),
             opened: recovered,
@@ -319,12 +321,17 @@ impl View for RocksStore {
     fn side_cache(&self) -> Option<Arc<dyn SideCache>> {
         Some(self.row_cache.side())
     }
+
+    fn counts(&self) -> Option<Counts> {
+        Some(self.counted.for_view())
+    }
 }
 
 impl Store for RocksStore {
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
         self.healthy()?;
         let bytes = batch.bytes() as u64;
+        let _writing = self.counted.begin_write(&batch);
         // If RocksDB refuses a write instead of delaying it, it still counts the write in its rate
         // limit. So such an attempt is not made while writes are slowed down.
         if self.writes_wait.load(Ordering::Relaxed) || !self.write_batch(&batch, false)? {
@@ -367,6 +374,7 @@ impl Store for RocksStore {
 
     fn ingest(&self, batch: Batch) -> Batch {
         let listed = batch.clone();
+        let _writing = self.counted.begin_write(&listed);
         let write = self.sparse.lock().begin_write(&listed);
         let rest = self.ingester.ingest(&self.db, batch);
         self.sparse.lock().end_write(write, &listed, None);
@@ -396,10 +404,12 @@ impl Store for RocksStore {
     }
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {
+        let counts = self.counted.for_view();
         let snapshot = OwnedSnapshot::new(self.db.clone(), |db| db.snapshot());
         let at = snapshot.borrow_dependent().sequence_number();
         let sparse = self.sparse.clone();
-        Arc::new(RocksSnapshot { snapshot, at, row_cache: self.row_cache.clone(), cold: self.cold.clone(), sparse })
+        let row_cache = self.row_cache.clone();
+        Arc::new(RocksSnapshot { snapshot, at, row_cache, cold: self.cold.clone(), sparse, counts })
     }
 
     fn free_space(&self) -> Result<u64, StoreError> {
@@ -493,6 +503,7 @@ struct RocksSnapshot {
     row_cache: Arc<RowCache>,
     cold: Arc<Cold>,
     sparse: Arc<Mutex<SparseRanges>>,
+    counts: Counts,
 }
 
 impl RocksSnapshot {
@@ -534,6 +545,10 @@ impl View for RocksSnapshot {
 
     fn side_cache(&self) -> Option<Arc<dyn SideCache>> {
         Some(self.row_cache.side())
+    }
+
+    fn counts(&self) -> Option<Counts> {
+        Some(self.counts.clone())
     }
 }
 

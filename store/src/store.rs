@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duet_proto::NamespaceId;
 
-use crate::{Batch, Family, SideCache, StoreError};
+use crate::{Batch, Counts, Family, SideCache, StoreError};
 
 /// An iterator over keys and values in order. It reads them as needed and ends after an error.
 pub type Scan<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StoreError>> + Send + 'a>;
@@ -54,6 +54,11 @@ pub trait View {
     /// Brings the cached records of some keys into the processor's cache, because they are about to be read. Together they
     /// arrive sooner than one by one. This is only a hint, and never reads the disk.
     fn warm(&self, _namespace: NamespaceId, _keys: &mut dyn Iterator<Item = &Bytes>) {}
+
+    /// Returns the counts that earlier readers have left, if the store keeps them.
+    fn counts(&self) -> Option<Counts> {
+        None
+    }
 
     /// Returns a new, empty cache that shares the memory of the store's cache, if the store has one.
     fn side_cache(&self) -> Option<Arc<dyn SideCache>> {

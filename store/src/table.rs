@@ -277,6 +277,7 @@ impl Table {
 
     /// Adds the unwritten changes to `batch`. Each row appears once, and in the order of keys.
     pub fn write(&mut self, summary: &Summary, batch: &mut Batch) {
+        batch.reserve(self.records.len() + self.rows.len());
         for (key, record) in std::mem::take(&mut self.records) {
             let row = layout::data_key(self.namespace, &key);
             match record {

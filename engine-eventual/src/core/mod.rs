@@ -344,7 +344,8 @@ impl Replica {
         duet_proto::planted_bug!(state.config, StaleKeyLists, table.plant_stale_key_lists());
         cx.view.warm(state.namespace, &mut inputs.iter().flat_map(Input::written_keys));
         let ended_late = expire::are_left(table, &state.meta);
-        let registers = Registers::new(cx.view, state.id(), table, &mut self.written);
+        let mut registers = Registers::new(cx.view, state.id(), table, &mut self.written);
+        registers.reserve(inputs.iter().flat_map(Input::written_keys).count());
         let mut step = Step {
             state,
             cx,
@@ -358,6 +359,7 @@ impl Replica {
             self.roles.take(&mut step, input)?;
         }
         self.roles.finish(&mut step)?;
+        step.registers.write_index();
 
         let Step { registers: Registers { mut batch, indexed, indexed_to, updates, ends, .. }, effects, .. } = step;
         table.write(&state.meta.summary, &mut batch);
@@ -468,6 +470,12 @@ impl Persisting {
     #[must_use]
     pub fn changed(&self) -> &[Update] {
         &self.effects.changed
+    }
+
+    /// Returns the stamps and keys of the records that the step has stored, also of those that it has replaced again.
+    #[must_use]
+    pub fn indexed(&self) -> &[(Stamp, Bytes)] {
+        &self.effects.indexed
     }
 
     pub(crate) fn take_changed(&mut self) -> Vec<Update> {

@@ -127,6 +127,10 @@ impl Reader {
                 page.map_err(|(key, error)| self.unreadable(&key, &error, damaged))?
             }
             Op::Items(_) | Op::List(_) => {
+                if op.is_count() {
+                    // It may count late writes without reading them.
+                    returned(Stamp::default());
+                }
                 self.read_typed(view, &mut returned, damaged, |rows| duet_typed::list(rows, op))?
             }
             Op::Batch { actions } if !op.is_write() && !op.is_conditional() => {
@@ -245,10 +249,13 @@ impl Reader {
         read: impl FnOnce(&dyn Rows) -> Result<T, Fault>,
     ) -> Result<T, Error> {
         let returned = RefCell::new(returned);
-        let rows = Observed(Stored::new(view, self.id.namespace), |record: &Record| {
+        let observe = |record: &Record| {
             returned.borrow_mut()(record.stamp);
             self.of_this_epoch(record.stamp)
-        });
+        };
+        // A known count shows no stamps. The token begins with the frontier, so it needs none if the frontier covers all records.
+        let counts_in = self.frontier.covers(&self.written).then_some(self.id.epoch);
+        let rows = Observed { rows: Stored::new(view, self.id.namespace), observe, counts_in };
         read(&rows).map_err(|fault| match fault {
             Fault::Refused(error) => error,
             Fault::Store(error) => error.at(self.node),

@@ -3,9 +3,11 @@
 //! Every change of a record goes through [`Registers::replace`]. It changes the table that both engines
 //! share, and the index of this engine in the same batch.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use crdts::{CvRDT, LWWReg};
-use duet_proto::{Epoch, Hlc, NamespaceId, Record, Stamp, row};
+use duet_proto::{Epoch, Hlc, NamespaceId, NodeId, Record, Stamp, row};
 use duet_store::{Batch, End, Family, ReadError, StoreError, Table, Update, View, layout};
 
 use crate::{Frontier, rows::Meta};
@@ -19,6 +21,8 @@ pub(crate) struct Registers<'a> {
     pub(crate) table: &'a mut Table,
     /// The rows of the step beside those of the table.
     pub(crate) batch: Batch,
+    /// The changes of the index that are not in the batch yet: the key of each new row, or `None` for a deleted one.
+    index: BTreeMap<(NodeId, Hlc), Option<Bytes>>,
     /// The rows that the step has added to the index.
     pub(crate) indexed: Vec<(Stamp, Bytes)>,
     /// The last such row of each origin.
@@ -78,6 +82,7 @@ impl<'a> Registers<'a> {
             epoch,
             batch: Batch::new(),
             table,
+            index: BTreeMap::new(),
             indexed: Vec::new(),
             indexed_to: Frontier::default(),
             updates: Vec::new(),
@@ -85,6 +90,14 @@ impl<'a> Registers<'a> {
             provisional: Vec::new(),
             written,
         }
+    }
+
+    /// Makes room for the changes of some records.
+    pub(crate) fn reserve(&mut self, records: usize) {
+        self.indexed.reserve(records);
+        self.updates.reserve(records);
+        // A record, its row in the index, and the row of the record before it.
+        self.batch.reserve(3 * records);
     }
 
     /// Returns the record of a key within the step.
@@ -193,7 +206,7 @@ impl<'a> Registers<'a> {
             self.provisional.push(Unlisted { key: key.clone(), version: new.ttl_stamp(key), ttl_ms });
         }
         if let Some(old) = old.filter(|old| self.indexes(meta, old.stamp)) {
-            self.batch.delete(Family::Origin, self.index_key(old.stamp));
+            self.index.insert((old.stamp.node, old.stamp.hlc), None);
         }
         if let Some(stamp) = new.as_ref().map(|new| new.stamp).filter(|stamp| self.indexes(meta, *stamp)) {
             self.indexed.push((stamp, key.clone()));
@@ -201,13 +214,25 @@ impl<'a> Registers<'a> {
             if row::is_reserved(key) {
                 self.written.typed.raise(stamp.node, stamp.hlc);
             }
-            self.batch.put(Family::Origin, self.index_key(stamp), key.clone());
+            self.index.insert((stamp.node, stamp.hlc), Some(key.clone()));
         }
         self.table.replace(&mut meta.summary, key.clone(), old, new);
     }
 
+    /// Adds the changes of the index to the batch, in the order of the store. RocksDB then needs no search for most new rows.
+    pub(crate) fn write_index(&mut self) {
+        for ((origin, hlc), key) in std::mem::take(&mut self.index) {
+            let row = layout::origin_key(self.namespace, self.epoch, origin, hlc);
+            match key {
+                Some(key) => self.batch.put(Family::Origin, row, key),
+                None => self.batch.delete(Family::Origin, row),
+            }
+        }
+    }
+
     /// Removes a key's stamp from the index and the list of tombstones.
     pub(crate) fn unlist(&mut self, stamp: Stamp, key: &[u8]) {
+        self.write_index();
         self.batch.delete(Family::Origin, self.index_key(stamp));
         self.unlist_tombstone(stamp, key);
     }
@@ -217,6 +242,7 @@ impl<'a> Registers<'a> {
     /// costs the same for any number of rows, but the next reader of any namespace's index must
     /// pass all recently deleted ranges. If `few` is 0, the rows are not counted.
     pub(crate) fn clear(&mut self, from: &Frontier, to: &Frontier, few: usize) -> Result<(), StoreError> {
+        self.write_index();
         for (origin, to) in to.iter().filter(|(origin, to)| from.get(*origin) < *to) {
             let place = |hlc: Hlc| layout::origin_key(self.namespace, self.epoch, origin, hlc.next());
             let from = place(from.get(origin));
@@ -300,6 +326,7 @@ mod tests {
         let mut written = LatestStamps::default();
         let mut registers = Registers::new(store, (SPACE, EPOCH), &mut table, &mut written);
         let merge = registers.merge(meta, &key(at), record).unwrap();
+        registers.write_index();
         let mut batch = registers.batch;
         table.write(&meta.summary, &mut batch);
         store.write(batch).unwrap();

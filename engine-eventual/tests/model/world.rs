@@ -521,22 +521,19 @@ pub(crate) fn superseded_by_delete(writes: &BTreeMap<Stamp, Write>, key: &Bytes,
     writes.range(stamp..).any(|(_, write)| write.key == *key && write.deletes(time_ms))
 }
 
-/// Returns all records that a step has merged. If the step has replaced one again, its batch only lists it in
-/// the index.
+/// Returns all records that a step has merged. If the step has replaced one again, its batch lacks that record.
 fn records_of(batch: &Batch, step: &Persisting) -> Vec<(Bytes, Record)> {
     let record = |edit: &Edit| match edit {
         Edit::Put(Family::Data, place, value) => {
             let (_, key) = layout::split_data_key(place).unwrap();
             Some((key.clone(), Record::decode(&key, value.clone()).unwrap()))
         }
-        Edit::Put(Family::Origin, row, key) => {
-            let (_, epoch, node, hlc) = layout::split_origin_key(row).unwrap();
-            let stamp = Stamp { epoch, hlc, node };
-            let update = step.changed().iter().find(|update| (update.stamp, &update.key) == (stamp, key));
-            let body = update.and_then(|update| update.new.clone()).unwrap_or(Body::Tombstone);
-            Some((key.clone(), Record { stamp, body }))
-        }
         _ => None,
     };
-    batch.edits().iter().filter_map(record).collect()
+    let indexed = |(stamp, key): &(Stamp, Bytes)| {
+        let update = step.changed().iter().find(|update| (update.stamp, &update.key) == (*stamp, key));
+        let body = update.and_then(|update| update.new.clone()).unwrap_or(Body::Tombstone);
+        (key.clone(), Record { stamp: *stamp, body })
+    };
+    step.indexed().iter().map(indexed).chain(batch.edits().iter().filter_map(record)).collect()
 }

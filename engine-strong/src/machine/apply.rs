@@ -554,8 +554,11 @@ impl ApplyRun<'_> {
             Err(Abort::Failed(error)) => return Err(error),
         };
         if run.needed_time.is_none() {
-            for (key, new) in run.into_changes() {
-                self.change(key, new, stamp)?;
+            for (key, old, new) in run.into_changes() {
+                match (old, new) {
+                    (Some(old), None) => self.delete(key, Some(old), stamp, false),
+                    (_, new) => self.change(key, new, stamp)?,
+                }
             }
             self.state.last = stamp;
         }

@@ -58,6 +58,8 @@ pub(super) struct BatchRun<'a> {
     over: Overlay,
     /// The keys of a transaction. Watchers get its changes in this order, those of other batches by key.
     order: Vec<Bytes>,
+    /// The stored records that the first change has deleted, by key. They need not be read again.
+    deleted: Vec<(Bytes, Record)>,
     results: Vec<ActionResult>,
     /// The size of the entries in the results.
     size: usize,
@@ -81,6 +83,7 @@ impl<'a> BatchRun<'a> {
             typed: run.table.may_have_types(),
             over: Overlay::new(),
             order: Vec::new(),
+            deleted: Vec::new(),
             results: Vec::new(),
             size: 0,
             work: BatchWork::default(),
@@ -103,6 +106,7 @@ impl<'a> BatchRun<'a> {
             typed: machine.table.may_have_types(),
             over: Overlay::new(),
             order: Vec::new(),
+            deleted: Vec::new(),
             results: Vec::new(),
             size: 0,
             work: BatchWork::default(),
@@ -164,10 +168,14 @@ impl<'a> BatchRun<'a> {
         Ok(Outcome::Transaction(TxnResult { held, stamp: self.stamp, reads }))
     }
 
-    /// Returns the new value of each changed key, or `None` if it is deleted.
-    pub(super) fn into_changes(mut self) -> impl Iterator<Item = (Bytes, Option<Record>)> + use<> {
+    /// Returns each changed key with its stored record, if that is known, and with its new record, unless it is deleted.
+    pub(super) fn into_changes(mut self) -> impl Iterator<Item = (Bytes, Option<Record>, Option<Record>)> + use<> {
         let ordered: Vec<_> = self.order.iter().filter_map(|key| self.over.remove_entry(key)).collect();
-        ordered.into_iter().chain(self.over)
+        let mut deleted = self.deleted.into_iter().peekable();
+        ordered.into_iter().chain(self.over).map(move |(key, new)| {
+            let old = deleted.next_if(|(known, _)| *known == key).map(|(_, old)| old);
+            (key, old, new)
+        })
     }
 
     fn run(&mut self, mut actions: &[Action]) -> Result<(), Abort> {
@@ -433,6 +441,7 @@ impl<'a> BatchRun<'a> {
         let most = if limit == 0 { limits::DELETED_KEYS } else { limits::DELETED_KEYS.min(limit as usize) };
         let in_parts = limit as usize > limits::DELETED_KEYS && self.rules.limits_work();
         let (found, more) = self.find(range, most, up_to(if in_parts { limits::RANGE_BYTES } else { usize::MAX }))?;
+        let is_first_change = self.over.is_empty();
         let typed = self.delete_typed(range, most - found.len())?;
         let more = more || typed.rest.is_some();
         if limit == 0 && more {
@@ -441,8 +450,9 @@ impl<'a> BatchRun<'a> {
         let keys = (found.len() + typed.keys) as u32;
         // The tombstone of a single key must also win against a late write.
         let unseen = range.only_key().filter(|key| self.owed && self.rules.deletes_are_final() && row::is_plain(key));
-        for key in found.into_iter().map(|(key, _)| key).chain(unseen.cloned()) {
-            self.over.insert(key, None);
+        self.over.extend(found.iter().map(|(key, _)| key).chain(unseen).map(|key| (key.clone(), None)));
+        if is_first_change {
+            self.deleted = found;
         }
         if self.owed && self.rules.range_deletes_are_final() && range.only_key().is_none() && !more {
             self.over.insert(duet_typed::range_tombstone(range), None);

@@ -470,7 +470,7 @@ fn count_at(
     revision: u64,
 ) -> Result<Option<u64>, StoreError> {
     let Some(before) = replaced_lately(view, namespace, range, revision)? else { return Ok(None) };
-    let mut total = duet_store::count_plain(view, namespace, range, u64::MAX)?.values;
+    let mut total = duet_store::count_plain(view, namespace, range)?;
     for (key, record) in before.iter().filter(|(key, _)| !row::is_reserved(key)) {
         let present = view.get(Family::Data, &layout::data_key(namespace, key))?;
         total += u64::from(record.as_ref().is_some_and(|record| record.live().is_some()));

@@ -31,17 +31,11 @@ pub fn list(rows: &dyn Rows, op: &Op) -> Result<Outcome, Fault> {
 
 fn key_page(rows: &dyn Rows, scan: &KeyScan) -> Result<KeyPage, Fault> {
     let room = PAGE_BYTES.get().min(scan.limit.bytes as usize);
-    let mut walk = Walk::new(rows, scan)?;
-    if scan.count_only
-        && !scan.reverse
-        && scan.folders_after.is_none()
-        && walk.next_typed.is_none()
-        && let Some(count) = rows.count_plain(&scan.range, scan.limit.entries.max(1).into())?
-    {
-        let rest = count.next.and_then(|next| scan.range.starting_at(next));
-        return Ok(KeyPage { count: count.values, rest, ..KeyPage::default() });
+    if scan.count_only && !scan.reverse && scan.folders_after.is_none() && !has_typed(rows, scan)? {
+        return count_plain(rows, scan);
     }
 
+    let mut walk = Walk::new(rows, scan)?;
     let mut page = KeyPage::default();
     let mut size = 0;
 
@@ -63,6 +57,29 @@ fn key_page(rows: &dyn Rows, scan: &KeyScan) -> Result<KeyPage, Fault> {
         if page.count >= scan.limit.entries.into() || size >= room || walk.is_exhausted() {
             page.rest = rest.filter(|_| walk.next_key().is_some());
             break;
+        }
+    }
+    Ok(page)
+}
+
+fn has_typed(rows: &dyn Rows, scan: &KeyScan) -> Result<bool, Fault> {
+    Ok(scan.with_types && rows.range(&row::rows_of(&scan.range))?.next().is_some())
+}
+
+/// Counts the next plain values of a range. The limit of the page is that of the work, so known counts can exceed it.
+fn count_plain(rows: &dyn Rows, scan: &KeyScan) -> Result<KeyPage, Fault> {
+    let most = scan.limit.entries.max(1).into();
+    let mut page = KeyPage::default();
+    for part in row::plain_parts(&scan.range) {
+        let count = match rows.counts(&part) {
+            Some((counts, namespace)) => {
+                counts.count(namespace, &part, most, |part, most| rows.count_first(part, most))
+            }
+            None => rows.count_first(&part, most),
+        }?;
+        page.count += count.found;
+        if let Some(next) = count.next {
+            return Ok(KeyPage { rest: scan.range.starting_at(next), ..page });
         }
     }
     Ok(page)

@@ -1,9 +1,9 @@
 //! The source of rows.
 
 use bytes::Bytes;
-use duet_proto::{Error, KeyRange, NamespaceId, Record, RecordError};
+use duet_proto::{Epoch, Error, KeyRange, NamespaceId, Record, RecordError, limits};
 use duet_store::{
-    Overlay, PlainCount, ReadError, Records, StoreError, Table, View, count_plain, read_record, records,
+    Count, Counts, Overlay, ReadError, Records, StoreError, Table, View, count_first, read_record, records,
     records_reverse,
 };
 
@@ -69,12 +69,17 @@ pub trait Rows {
         Ok(None)
     }
 
-    /// Counts the plain values among the first records of a range, if this is cheaper than reading them.
+    /// Counts the live records among the first records of a range. Large values may end the count earlier.
     ///
     /// # Errors
     /// If the store cannot be read.
-    fn count_plain(&self, _range: &KeyRange, _most: u64) -> Result<Option<PlainCount>, Fault> {
-        Ok(None)
+    fn count_first(&self, range: &KeyRange, most: u64) -> Result<Count, Fault> {
+        count_by_reading(self.range(range)?, most)
+    }
+
+    /// Returns the counts that earlier readers have left, if the rows in a range are exactly those of the store.
+    fn counts(&self, _range: &KeyRange) -> Option<(Counts, NamespaceId)> {
+        None
     }
 
     /// Returns the table whose present rows these are, if there is one.
@@ -133,6 +138,25 @@ impl<'a> Stored<'a> {
         over.extend(self.own(range).map(|(key, record)| (key.clone(), record.clone())));
         over
     }
+
+    fn is_as_stored(&self, range: &KeyRange) -> bool {
+        self.time_ms == 0 && self.unwritten(range).is_empty()
+    }
+}
+
+fn count_by_reading(rows: RowIter<'_>, most: u64) -> Result<Count, Fault> {
+    let mut count = Count::default();
+    let mut loaded = 0;
+    for row in rows {
+        let (key, record) = row?;
+        if count.passed == most || loaded >= limits::RANGE_BYTES {
+            return Ok(Count { next: Some(key), ..count });
+        }
+        count.passed += 1;
+        count.found += u64::from(record.live().is_some());
+        loaded += record.body.size();
+    }
+    Ok(count)
 }
 
 fn readable(records: Records<'_>, time_ms: u64) -> RowIter<'_> {
@@ -177,9 +201,15 @@ impl Rows for Stored<'_> {
         Ok(table.map_or(Ok(None), |table| table.keys_of(self.view, prefix))?)
     }
 
-    fn count_plain(&self, range: &KeyRange, most: u64) -> Result<Option<PlainCount>, Fault> {
-        let is_as_stored = self.time_ms == 0 && self.unwritten(range).is_empty();
-        Ok(is_as_stored.then(|| count_plain(self.view, self.namespace, range, most)).transpose()?)
+    fn count_first(&self, range: &KeyRange, most: u64) -> Result<Count, Fault> {
+        if self.is_as_stored(range) {
+            return Ok(count_first(self.view, self.namespace, range, most)?);
+        }
+        count_by_reading(self.range(range)?, most)
+    }
+
+    fn counts(&self, range: &KeyRange) -> Option<(Counts, NamespaceId)> {
+        self.view.counts().filter(|_| self.is_as_stored(range)).map(|counts| (counts, self.namespace))
     }
 
     fn table(&self) -> Option<&Table> {
@@ -192,13 +222,20 @@ impl Rows for Stored<'_> {
 }
 
 /// Rows that show each record to a function before a reader gets it.
-pub struct Observed<R, F>(pub R, pub F);
+pub struct Observed<R, F> {
+    /// The source.
+    pub rows: R,
+    /// The function. Its error ends the read.
+    pub observe: F,
+    /// The epoch of the reader, if the function needs the records of a count only to refuse those of later epochs.
+    pub counts_in: Option<Epoch>,
+}
 
 impl<R, F: Fn(&Record) -> Result<(), Error>> Observed<R, F> {
     fn observed<'a>(&'a self, rows: RowIter<'a>) -> RowIter<'a> {
         Box::new(rows.map(|row| {
             let (key, record) = row?;
-            self.1(&record)?;
+            (self.observe)(&record)?;
             Ok((key, record))
         }))
     }
@@ -206,20 +243,25 @@ impl<R, F: Fn(&Record) -> Result<(), Error>> Observed<R, F> {
 
 impl<R: Rows, F: Fn(&Record) -> Result<(), Error>> Rows for Observed<R, F> {
     fn get(&self, key: &Bytes) -> Result<Option<Record>, Fault> {
-        let record = self.0.get(key)?;
-        record.iter().try_for_each(&self.1)?;
+        let record = self.rows.get(key)?;
+        record.iter().try_for_each(&self.observe)?;
         Ok(record)
     }
 
     fn range(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
-        Ok(self.observed(self.0.range(range)?))
+        Ok(self.observed(self.rows.range(range)?))
     }
 
     fn range_reverse(&self, range: &KeyRange) -> Result<RowIter<'_>, Fault> {
-        Ok(self.observed(self.0.range_reverse(range)?))
+        Ok(self.observed(self.rows.range_reverse(range)?))
+    }
+
+    fn counts(&self, range: &KeyRange) -> Option<(Counts, NamespaceId)> {
+        let (counts, namespace) = self.rows.counts(range)?;
+        Some((counts.checked_for(self.counts_in?), namespace))
     }
 
     fn written(&self, range: &KeyRange) -> Vec<Bytes> {
-        self.0.written(range)
+        self.rows.written(range)
     }
 }

@@ -1,10 +1,11 @@
 //! The number of elements in a set or a map. A strong replica counts a large value once, and then follows its changes.
+//! Other readers have no table, and use the counts of the parts that have not changed.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use duet_proto::{Hlc, ItemScan, KeyPage, KeyRange, Kind, Rules, WayInBug, portion::Portion, row};
-use duet_store::{Table, Tally, View};
+use duet_store::{Count, Table, Tally, View};
 
 use crate::{
     Fault, Rows, Stored,
@@ -68,16 +69,30 @@ pub fn settle_tallies(view: &dyn View, table: &Table) {
 
 /// Returns the number of elements at the beginning of a range of rows, and the position of the rest.
 fn count_part(rows: &dyn Rows, range: &KeyRange, cut: Hlc) -> Result<(u64, Option<Bytes>), Fault> {
-    let mut groups = Groups::new(rows, range)?;
-    let mut count = 0;
-    for _ in 0..COUNTED.get() {
-        match groups.next()? {
-            Some(Group::Element(parts)) => count += u64::from(parts.fold(cut).is_some()),
-            Some(Group::Life(..)) => {}
-            None => return Ok((count, None)),
+    let most = COUNTED.get() as u64;
+    let count = match rows.counts(range).filter(|_| rows.table().is_none()) {
+        Some((counts, namespace)) => {
+            // A client chooses the start. A part that began among the rows of an element would count that element twice.
+            let Some(first) = Groups::new(rows, range)?.next()? else { return Ok((0, None)) };
+            let range = KeyRange { start: first.position(), end: range.end.clone() };
+            counts.with_cut(cut).count(namespace, &range, most, |part, most| count_first(rows, part, cut, most))?
         }
+        None => count_first(rows, range, cut, most)?,
+    };
+    Ok((count.found, count.next))
+}
+
+fn count_first(rows: &dyn Rows, range: &KeyRange, cut: Hlc, most: u64) -> Result<Count, Fault> {
+    let mut groups = Groups::new(rows, range)?;
+    let mut count = Count::default();
+    while let Some(group) = groups.next()? {
+        if count.passed == most {
+            return Ok(Count { next: Some(group.position()), ..count });
+        }
+        count.passed += 1;
+        count.found += u64::from(matches!(group, Group::Element(parts) if parts.fold(cut).is_some()));
     }
-    Ok((count, groups.next()?.map(|group| group.position())))
+    Ok(count)
 }
 
 /// Compares each changed element with its earlier rows.

@@ -153,6 +153,10 @@ fn ranges(size: u64, has_goals: bool) -> Vec<Case> {
             .goal(has_goals.then_some(1.0))
             .beside_etcd(&[Command])
             .beside_etcd(PACKAGES),
+        // A node remembers the counts of the parts that no write has changed.
+        Case::new(format!("count of {} keys after a put", shown(size)), keys(&[Op::Count], size).after(&[Op::Put]))
+            .beside_etcd(PROTOCOLS)
+            .goal(has_goals.then_some(1.0)),
         Case::new(format!("watch that replays {} changes", shown(size)), replay)
             .beside_etcd(PROTOCOLS)
             .beside_etcd(PACKAGES),
@@ -183,7 +187,9 @@ fn collections(size: u64) -> Vec<Case> {
             set_size = set_size.beside_redis(&[Command]).beside_redis(PACKAGES);
             set_size = set_size.beside_itself(&[Library], "a tenth", smaller).goal(KEEPS_SPEED);
         }
+        let changed = load(&[Op::SetSize]).after(&[Op::RemoveMember, Op::AddMember]);
         cases.extend([
+            Case::new(format!("{} after a write", set_size.name), changed).beside_redis(&[Library]),
             set_size,
             case("list", &[Op::Members]).beside_redis(OWN_PROTOCOLS),
             case("delete", &[Op::DeleteSet]).beside_redis(OWN_PROTOCOLS).beside_redis(&[Command]),
