@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 
 use crate::{
     error,
-    namespace::{EtcdNamespace, ReadPoint, key_range, read_consistency, unexpected},
+    namespace::{Done, EtcdNamespace, ReadPoint, key_range, read_consistency, unexpected},
     selection::{Selection, arrange},
     txn,
     wire::{
@@ -27,6 +27,8 @@ use crate::{
 
 /// How often a range is read if the mode of the namespace is switched meanwhile.
 const ATTEMPTS: usize = 5;
+/// A range with up to this many entries is read in one step.
+const FEW_ENTRIES: u32 = 32;
 /// Counts of ranges that are remembered.
 const COUNTS: usize = 64;
 
@@ -90,9 +92,26 @@ impl EtcdNamespace {
     }
 
     async fn range_of_many(&self, request: RangeRequest, range: KeyRange) -> Result<RangeResponse, Status> {
+        let mut known = None;
+        if request.revision <= 0 && self.keeps_history() && !self.is_eventual() {
+            // The step that finds the present revision can also read a short range, such as the queue of a lock.
+            let read =
+                Action::Read { range: range.clone(), limit: FEW_ENTRIES, keys_only: needs_only_keys(&request) };
+            let Done { mut results, at } = self.batch(read_consistency(request.serializable), vec![read]).await?;
+            known = Some(at).filter(|at| at.mode == Mode::Strong && at.compacted > 0);
+            if let Some(read @ ActionResult::Read { more: false, .. }) = results.pop().filter(|_| known.is_some()) {
+                let entries = self.key_values(read, Mode::Strong)?;
+                let total = entries.len() as u64;
+                return Ok(self.answer(&request, entries, total, at));
+            }
+        }
+
         let mut attempts = ATTEMPTS;
         loop {
-            let now = self.with_history(request.serializable).await?;
+            let now = match known.take() {
+                Some(now) => now,
+                None => self.with_history(request.serializable).await?,
+            };
             attempts -= 1;
             match self.entries(&request, range.clone(), now).await {
                 Err(status) if attempts > 0 && self.was_switched(&status) => {}
@@ -161,7 +180,7 @@ impl EtcdNamespace {
         revision: u64,
     ) -> Result<(Vec<KeyValue>, u64), Status> {
         let needed = read_limit(request);
-        let keys_only = request.keys_only && request.sort_target() != SortTarget::Value;
+        let keys_only = needs_only_keys(request);
         let mut total = self.counts().get(&range, revision);
         let mut selection = Selection::new(request);
         let mut found = 0;
@@ -372,6 +391,10 @@ pub(crate) fn has_bounds(request: &RangeRequest) -> bool {
         request.max_create_revision,
     ];
     bounds.iter().any(|bound| *bound != 0)
+}
+
+fn needs_only_keys(request: &RangeRequest) -> bool {
+    request.count_only || request.keys_only && request.sort_target() != SortTarget::Value
 }
 
 /// Returns the number of entries that must be read: the limit, unless all are needed to sort or filter them.
