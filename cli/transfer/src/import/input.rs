@@ -29,6 +29,9 @@ pub(crate) const RECORD_MAX: u64 = 6 * (limits::VALUE_MAX + limits::KEY_MAX) as 
 /// Bytes read at a time.
 const CHUNK: usize = 1 << 17;
 
+/// The longest line that is searched for its end before it is read.
+const LONGEST_LINE: usize = 1 << 20;
+
 /// Bytes that show the form of a file: more than the longest key.
 const HEAD: usize = 1 << 16;
 
@@ -271,6 +274,31 @@ impl Input {
         }
     }
 
+    /// Returns the rest of the line with its newline, and consumes nothing. It is empty if the line is long or has no end.
+    pub(super) fn next_line(&mut self) -> io::Result<&[u8]> {
+        loop {
+            let rest = &self.buffer[self.at..];
+            if let Some(end) = memchr::memchr(b'\n', rest) {
+                return Ok(&self.buffer[self.at..][..=end]);
+            }
+            if self.ended || rest.len() > LONGEST_LINE {
+                return Ok(&[]);
+            }
+            self.forget_consumed()?;
+            self.extend()?;
+        }
+    }
+
+    fn forget_consumed(&mut self) -> io::Result<()> {
+        self.count()?;
+        if !self.kept {
+            self.buffer.drain(..self.at);
+            self.at = 0;
+            self.counted = 0;
+        }
+        Ok(())
+    }
+
     /// Reads some bytes behind those in memory.
     fn extend(&mut self) -> io::Result<()> {
         let len = self.buffer.len();
@@ -338,18 +366,16 @@ pub(super) fn changed() -> io::Error {
 impl BufRead for Input {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         if self.at == self.buffer.len() && !self.ended {
-            self.count()?;
+            self.forget_consumed()?;
             if self.place.offset - self.record > RECORD_MAX {
                 let why = format!("a record is longer than {}, the size of the largest one", size(RECORD_MAX));
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));
             }
-            if !self.kept {
-                self.buffer.clear();
-                self.at = 0;
-                self.counted = 0;
-            }
             self.extend()?;
-            if self.ended && self.checkpoint.is_some() {
+        }
+        if self.at == self.buffer.len() && self.checkpoint.is_some() {
+            self.count()?;
+            if self.checkpoint.is_some() {
                 return Err(changed());
             }
         }

@@ -16,7 +16,7 @@
 use std::{
     cell::RefCell,
     fmt,
-    io::{self, Read},
+    io::{self, BufRead, Read},
     time::Duration,
 };
 
@@ -26,7 +26,7 @@ use duet_proto::{Element, Stamp};
 use duet_report::text::{Cell, Named, shorten};
 use serde::{
     Deserialize, Deserializer,
-    de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor},
+    de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor},
 };
 
 use super::{
@@ -114,6 +114,7 @@ pub(super) fn begins_with_record(input: &RefCell<Input>) -> bool {
 pub(super) fn read(input: Input, dialect: Option<Dialect>, sink: Sink<'_>) -> Result<Findings, Halt> {
     let input = RefCell::new(input);
     let mut walk = Walk::new(&input, dialect, sink);
+    let lines = walk.read_lines()?;
     let mut json = serde_json::Deserializer::from_reader(Shared(&input));
     loop {
         match json.end() {
@@ -123,8 +124,7 @@ pub(super) fn read(input: Input, dialect: Option<Dialect>, sink: Sink<'_>) -> Re
         }
         let node = Node { walk: &mut walk, outermost: true, list: false };
         if let Err(error) = node.deserialize(&mut json) {
-            let key = walk.key.take();
-            return Err(walk.halt.take().unwrap_or_else(|| syntax(error, key).into()));
+            return Err(walk.failure(error, lines));
         }
     }
     walk.finish()
@@ -139,8 +139,17 @@ impl Read for Shared<'_> {
     }
 }
 
-/// An error of the parser, with its line in front.
-fn syntax(error: serde_json::Error, key: Option<String>) -> Fault {
+/// An object with a key, and without a list of records.
+#[derive(Deserialize)]
+struct OneRecord {
+    #[serde(rename = "key")]
+    _key: IgnoredAny,
+    kvs: Option<IgnoredAny>,
+    entries: Option<IgnoredAny>,
+}
+
+/// An error of the parser, with its line in front. The parser has begun after `skipped` lines.
+fn syntax(error: serde_json::Error, key: Option<String>, skipped: u64) -> Fault {
     if error.is_io() {
         return io::Error::from(error).into();
     }
@@ -149,7 +158,7 @@ fn syntax(error: serde_json::Error, key: Option<String>) -> Fault {
     let text = error.to_string();
     let why = text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text);
     // A newline where none may be counts as the first character of the next line.
-    let line = if column == 0 { line.saturating_sub(1).max(1) } else { line };
+    let line = skipped + if column == 0 { line.saturating_sub(1).max(1) } else { line };
     if error.is_eof() {
         return Fault::at(line, "the text ends in the middle of a record");
     }
@@ -186,6 +195,40 @@ impl<'a> Walk<'a> {
     fn new(input: &'a RefCell<Input>, dialect: Option<Dialect>, sink: Sink<'a>) -> Walk<'a> {
         let findings = Findings { dialect, ..Findings::default() };
         Walk { input, sink, findings, object: None, db: None, entries: (0, 0), key: None, halt: None }
+    }
+
+    /// Reads records as long as each has a line of its own, and returns the number of these lines. The parser is ten times
+    /// faster with a slice than with a reader.
+    fn read_lines(&mut self) -> Result<u64, Halt> {
+        let mut line = Vec::new();
+        let mut lines = 0;
+        while self.findings.dialect != Some(Dialect::Fields) {
+            let mut input = self.input.borrow_mut();
+            input.begin_record();
+            line.clear();
+            line.extend_from_slice(input.next_line()?);
+            let record = line.trim_ascii_end();
+            let is_one = |found: OneRecord| found.kvs.is_none() && found.entries.is_none();
+            if !record.starts_with(b"{") || !serde_json::from_slice(record).is_ok_and(is_one) {
+                break;
+            }
+
+            // The position of a record is that after its last brace.
+            input.consume(record.len());
+            drop(input);
+            let node = Node { walk: self, outermost: true, list: false };
+            if let Err(error) = node.deserialize(&mut serde_json::Deserializer::from_slice(record)) {
+                return Err(self.failure(error, lines));
+            }
+            self.input.borrow_mut().consume(line.len() - record.len());
+            lines += 1;
+        }
+        Ok(lines)
+    }
+
+    fn failure(&mut self, error: serde_json::Error, skipped_lines: u64) -> Halt {
+        let key = self.key.take();
+        self.halt.take().unwrap_or_else(|| syntax(error, key, skipped_lines).into())
     }
 
     /// Keeps the reason while the parser unwinds.
