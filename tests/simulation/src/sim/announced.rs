@@ -9,14 +9,17 @@ use std::{
 use duet_client::{Namespace, NewNamespace};
 use duet_etcd::{
     KvService,
-    wire::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request::RequestUnion},
+    wire::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion},
 };
 use duet_front::Caller;
 use duet_proto::NodeId;
 use duet_transport::sim::Link;
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{
+    StreamExt,
+    stream::{BoxStream, FuturesUnordered},
+};
 use tokio::time::{Instant, sleep};
-use tonic::Request;
+use tonic::{Request, Status};
 
 use super::{
     Bug, Finding, RECOVERY, World,
@@ -110,19 +113,27 @@ async fn write(member: Namespace) -> Result<(), String> {
 
 /// Notes the number in the latest event.
 async fn watch(etcd: &KvService, announced: &AtomicU64) -> Result<(), String> {
-    let create = RequestUnion::CreateRequest(WatchCreateRequest { key: KEY.into(), ..Default::default() });
-    let mut request = Request::new(WatchRequest { request_union: Some(create) });
-    let mut caller = Caller::new(([10, 0, 2, 1], 2379).into(), Some("routes".parse().map_err(text)?));
-    caller.certified = Some("proxy".into());
-    request.extensions_mut().insert(caller);
-
-    let mut answers = etcd.watch(request).await.boxed();
+    let mut answers = watch_key(etcd, "routes", KEY).await?;
     while let Some(answer) = answers.next().await {
         for entry in answer.map_err(text)?.events.into_iter().filter_map(|event| event.kv) {
             announced.fetch_max(number(&entry.value)?, Relaxed);
         }
     }
     Err("the watch has ended".into())
+}
+
+/// Begins a watch of one key through etcd's API.
+pub(super) async fn watch_key(
+    etcd: &KvService,
+    namespace: &str,
+    key: &'static str,
+) -> Result<BoxStream<'static, Result<WatchResponse, Status>>, String> {
+    let create = RequestUnion::CreateRequest(WatchCreateRequest { key: key.into(), ..Default::default() });
+    let mut request = Request::new(WatchRequest { request_union: Some(create) });
+    let mut caller = Caller::new(([10, 0, 2, 1], 2379).into(), Some(namespace.parse().map_err(text)?));
+    caller.certified = Some("proxy".into());
+    request.extensions_mut().insert(caller);
+    Ok(etcd.watch(request).await.boxed())
 }
 
 /// Checks that most tenths of a second have an event, until the end of the partition.

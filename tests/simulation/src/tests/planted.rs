@@ -132,7 +132,7 @@ planted! {
     a_ttl_that_rewrites_its_value: ttl_changes, Eventual::TtlRewritesValue, ["after a change of its TTL"];
     an_expired_sum_that_returns: typed_merges, Eventual::ExpiredSumsReturn, ["the expired counter"];
     a_field_that_loses_silently: typed_merges, Eventual::FieldLosersUnreported, ["the losers among fields"];
-    a_read_that_waits_for_a_tick: idle_reads, Router::ReadersWaitForTick, ["a read of the history takes"];
+    a_read_that_waits_for_a_tick: idle_delays, Router::ReadersWaitForTick, ["a read of the history takes"];
     a_loser_that_is_not_reported: rivals, Eventual::ArrivingLosersUnreported, ["neither present nor listed"];
     a_conflict_that_only_one_member_lists: rivals, Router::ConflictsNotSpread, ["neither present nor listed"];
     a_member_that_returns_without_its_list: rejoining, Router::ListsIgnoreMembers, ["lacks the list"];
@@ -174,6 +174,7 @@ planted! {
     a_holder_that_misses_its_loss: locks_beside_data, WayIn::LocksUnwatched, ["has not noticed"];
     a_list_of_one_page: lists, WayIn::ListsHaveOnePage, ["the list"];
     a_size_that_follows_no_change: lists, WayIn::SizesStand, ["has the size"];
+    a_count_that_follows_no_change: lists, WayIn::CountsStand, ["has the size", "counts"];
     an_http_write_that_runs_again: http, WayIn::HttpRepeatsWrites, ["the additions"];
     a_key_on_a_node_without_the_secret: joining_node, Router::Gate(Gate::KeysWithoutSecret), ["has run twice"];
     an_import_that_adds: imports, WayIn::ImportsAdd, ["the imports have left"];
