@@ -11,8 +11,8 @@ use std::{future::Future, time::Duration};
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, Class, Compare, Consistency, Entry, Error, Expect, Freshness, IntoBytes, LeaseId, Lifetime, Mode, Op,
-    Stamp, WayInBug, lock_queue,
+    Action, Class, Compare, Consistency, Entry, Error, Expect, Freshness, IntoBytes, LeaseId, Lifetime, Mode, Stamp,
+    WayInBug, lock_queue,
 };
 use duet_routing::deadline;
 use tokio::time::{sleep, timeout_at};
@@ -162,8 +162,10 @@ impl NewLock {
     /// [`ClientError`].
     pub async fn try_acquire(self) -> Result<Option<Lock>, ClientError> {
         let mut place = None;
-        let lease = self.join(&mut place).await?;
-        let (own, before) = self.position(lease.id()).await?;
+        let (own, before) = match self.join(&mut place).await? {
+            (_, Some(own)) => (own, None),
+            (lease, None) => self.position(lease).await?,
+        };
         let Some(lease) = place else { return Ok(None) };
         if lease.is_lost() {
             return Err(Error::LeaseNotFound { lease: lease.id() }.into());
@@ -191,12 +193,12 @@ impl NewLock {
     /// # Errors
     /// As [`NewLock::acquire`].
     pub async fn queue_for_place(&self, lease: LeaseId, wait: Duration) -> Result<Option<Entry>, ClientError> {
-        let key = key(&self.prefix, lease);
         let until = deadline(wait);
-        let conditions = vec![Compare { key: key.clone(), expect: Expect::Absent }.into()];
-        let put = Action::Put { key, value: self.value.clone(), lifetime: Lifetime::Lease(lease) };
-        let actions = vec![Action::If { conditions, at_start: false, then: 1, otherwise: 0 }, put];
-        self.namespace.handle.run(Op::Batch { actions }).await?;
+        let conditions = vec![Compare { key: key(&self.prefix, lease), expect: Expect::Absent }.into()];
+        let actions = vec![Action::If { conditions, at_start: false, then: 1, otherwise: 0 }, self.put(lease)];
+        if let Some(own) = places::take(&self.namespace, &self.prefix, lease, actions).await? {
+            return Ok(Some(own));
+        }
         let mut first_token = None;
         loop {
             let (own, before) = self.position(lease).await?;
@@ -224,7 +226,11 @@ impl NewLock {
         match self.join(place).await {
             // A holder from before a restore can keep the lock for longer than one request waits.
             Err(ClientError::Cluster(Error::Changing { .. })) => *place = None,
-            joined => drop(joined?),
+            Err(error) => return Err(error),
+            Ok((_, Some(own))) if let Some(lease) = place.take_if(|lease| !lease.is_lost()) => {
+                return Ok(self.held(lease, own));
+            }
+            Ok(_) => {}
         }
         let mut round = 0;
         loop {
@@ -263,13 +269,16 @@ impl NewLock {
         Ok(None)
     }
 
-    /// Takes a place at the end of the queue.
-    async fn join<'a>(&self, place: &'a mut Option<Lease>) -> Result<&'a Lease, ClientError> {
+    /// Takes a place at the end of the queue. Returns its lease, and also the place if it is known to have the lock.
+    async fn join(&self, place: &mut Option<Lease>) -> Result<(LeaseId, Option<Entry>), ClientError> {
         // `place` has the lease before the key is written. If the caller then loses interest, the
         // lease ends, and a write that is still under way fails.
-        let lease = place.insert(self.namespace.lease(self.lease).await?);
-        lease.put(key(&self.prefix, lease.id()), self.value.clone()).await?;
-        Ok(lease)
+        let lease = place.insert(self.namespace.lease(self.lease).await?).id();
+        Ok((lease, places::take(&self.namespace, &self.prefix, lease, vec![self.put(lease)]).await?))
+    }
+
+    fn put(&self, lease: LeaseId) -> Action {
+        Action::Put { key: key(&self.prefix, lease), value: self.value.clone(), lifetime: Lifetime::Lease(lease) }
     }
 
     fn held(&self, lease: Lease, place: Entry) -> Lock {

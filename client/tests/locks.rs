@@ -21,25 +21,21 @@ fn slow_at_first(delay: Duration) -> impl FnMut(u32, &duet_proto::DataRequest) -
     move |_, request| match &request.op {
         Op::Lease { change: LeaseChange::Renew, .. } if writes < 2 => Act::Silence,
         Op::Batch { actions } => {
-            let result = match &actions[..] {
-                [Action::Put { key, lifetime: Lifetime::Lease(lease), .. }] => {
+            let mut results = Vec::new();
+            for action in actions {
+                if let Action::Put { key, lifetime: Lifetime::Lease(lease), .. } = action {
                     attributes.expiry = Some(Expiry::Lease(*lease));
                     writes += 1;
                     place = key.clone();
-                    ActionResult::Put
-                }
-                _ => {
+                    results.push(ActionResult::Put);
+                } else {
                     reads += 1;
-                    let entry = Entry { key: place.clone(), stamp: stamp(writes), value: Bytes::new() };
-                    ActionResult::Read {
-                        entries: vec![entry],
-                        attributes: vec![(0, attributes)],
-                        more: false,
-                        total: None,
-                    }
+                    let entries = vec![Entry { key: place.clone(), stamp: stamp(writes), value: Bytes::new() }];
+                    let attributes = vec![(0, attributes)];
+                    results.push(ActionResult::Read { entries, attributes, more: false, total: None });
                 }
-            };
-            let result = BatchResult { stamp: stamp(writes), revision: writes, compacted: 0, results: vec![result] };
+            }
+            let result = BatchResult { stamp: stamp(writes), revision: writes, compacted: 0, results };
             let answer = Response::Data(Answer { outcome: Outcome::Batch(result), meta: meta(writes) });
             if reads == 1 && writes == 1 { Act::Late(delay, answer) } else { Act::Answer(answer) }
         }

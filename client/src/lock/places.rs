@@ -14,6 +14,8 @@ use crate::{ClientError, Event, Namespace};
 const PAGE: u32 = 1000;
 /// The pause between two reads of a place that cannot be watched.
 const POLL: Duration = Duration::from_secs(1);
+/// A lock that is released within this time costs no watch.
+const BRIEF: Duration = Duration::from_millis(20);
 
 /// The key of a process that holds a lock or waits for it.
 #[derive(Clone, Debug)]
@@ -50,6 +52,35 @@ fn named_lease(prefix: &Bytes, key: &[u8]) -> Option<LeaseId> {
     lock_queue::split(key).filter(|(name, _)| name == prefix).map(|(_, lease)| lease)
 }
 
+/// Returns the range in which the keys of all places lie.
+fn queue(prefix: &Bytes) -> KeyRange {
+    let bound = |digit: u8| Bytes::from([&prefix[..], &[digit]].concat());
+    KeyRange { start: bound(lock_queue::FIRST_BYTE), end: Some(bound(b'g')) }
+}
+
+/// Runs the actions that take the place of a lease. Returns that place if the queue has no other key.
+///
+/// So a free lock costs one request. The read is short, because every replica stores the answer to a write.
+pub(super) async fn take(
+    namespace: &Namespace,
+    prefix: &Bytes,
+    lease: LeaseId,
+    mut actions: Vec<Action>,
+) -> Result<Option<Entry>, ClientError> {
+    actions.push(Action::Read { range: queue(prefix), limit: 1, keys_only: true });
+    let answer = namespace.handle.run(Op::Batch { actions }).await?;
+    let Outcome::Batch(result) = &answer.outcome else { return Err(namespace.unexpected(&answer.outcome)) };
+
+    // After a switch, the answer can be that of an earlier epoch. An earlier place needs the checks of a whole read, too.
+    if let [.., ActionResult::Put, ActionResult::Read { entries, more: false, .. }] = &result.results[..]
+        && result.stamp.epoch == answer.meta.epoch
+        && answer.meta.mode == Mode::Strong
+    {
+        return Ok(entries.first().filter(|first| first.key == key(prefix, lease)).cloned());
+    }
+    Ok(None)
+}
+
 /// Returns the places of all processes that hold a lock or wait for it, and the mode of the namespace that has answered.
 /// A key is a place only if it names its own lease. So neither data nor the locks with longer names are.
 pub(super) async fn all(
@@ -57,9 +88,7 @@ pub(super) async fn all(
     prefix: &Bytes,
     keys_only: bool,
 ) -> Result<(Vec<Place>, Mode), ClientError> {
-    let bound = |digit: u8| Bytes::from([&prefix[..], &[digit]].concat());
-    let range = KeyRange { start: bound(lock_queue::FIRST_BYTE), end: Some(bound(b'g')) };
-    let folders = KeyScan { range, folders_after: Some(prefix.len() as u32), ..KeyScan::default() };
+    let folders = KeyScan { range: queue(prefix), folders_after: Some(prefix.len() as u32), ..KeyScan::default() };
 
     let mut rest = Some(folders.range.clone());
     let mut places = Vec::new();
@@ -111,6 +140,7 @@ pub(super) async fn taken_away(namespace: Namespace, place: Entry, lease_time: D
         found.is_ok_and(|found| found.is_none_or(|found| found.stamp != place.stamp))
     };
     let watched = async {
+        sleep(BRIEF).await;
         while ended(&namespace, &place).await.is_err() && !is_gone().await {
             sleep(POLL).await;
         }
