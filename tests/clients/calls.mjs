@@ -15,6 +15,8 @@ const PATIENT = { timeout: Infinity };
 /** A little more than the time in which a call looks for a node with a quorum. */
 const QUORUM_PATIENCE = 1550;
 
+const STRONG = { "duet-position": "1.1.1" };
+
 const limitOf = (request) => Number(request.headers["duet-before-ms"]);
 
 test("gets that begin together share a request", async (t) => {
@@ -27,6 +29,37 @@ test("gets that begin together share a request", async (t) => {
   assert.deepEqual([entries.map(({ text }) => text), node.requests.length], [keys, 1]);
 });
 
+test("puts that begin together share a request, unless they have the same key", async (t) => {
+  const node = await mock(t, (request) => {
+    if (request.path.endsWith("/batch")) request.answer({ version: "shared" }, STRONG);
+    else request.answer("", { ...STRONG, etag: '"own"' });
+  });
+  const stock = new Client(node.url, PATIENT).namespace("stock");
+
+  const versions = await Promise.all(["a", "b", "c", "a", "d"].map((key) => stock.put(key, "v", { ttl: 1000 })));
+  assert.deepEqual(versions, ["own", "shared", "shared", "shared", "shared"]);
+  const batch = node.requests.find(({ path }) => path.endsWith("/batch"));
+  assert.deepEqual(JSON.parse(batch.body).then[0], { put: { key: "a", value: "v", ttl: "1000ms" } });
+});
+
+test("a refused put fails alone", async (t) => {
+  const node = await mock(t, (request) => {
+    if (request.query.key && request.query.key !== "secret") request.answer("", { ...STRONG, etag: '"own"' });
+    else request.refuse("permission_denied", "caller");
+  });
+  const stock = new Client(node.url, PATIENT).namespace("stock");
+
+  const outcomes = await Promise.allSettled(["a", "b", "secret", "c"].map((key) => stock.put(key, "v")));
+  assert.deepEqual(outcomes.map(({ value, reason }) => value ?? reason.code), ["own", "own", "permission_denied", "own"]);
+});
+
+test("puts share no request in an eventual namespace", async (t) => {
+  const node = await mock(t, eventual((request) => request.answer("", { etag: `"${request.query.key}"` })));
+  const keys = ["a", "b", "c", "d"];
+  const carts = new Client(node.url, PATIENT).namespace("carts");
+  assert.deepEqual(await Promise.all(keys.map((key) => carts.put(key, "v"))), keys);
+});
+
 test("an empty key is refused among other gets, too", async (t) => {
   // In a batch, a node takes the empty key for an absent one.
   const node = await mock(t, (request) =>
@@ -37,6 +70,11 @@ test("an empty key is refused among other gets, too", async (t) => {
   const others = Promise.all(["a", "b", "c", "d"].map((key) => stock.get(key)));
   await assert.rejects(stock.get(""), { code: "invalid_request" });
   assert.deepEqual(await others, [null, null, null, null]);
+});
+
+test("a key that fits into no URL is refused with that reason", async (t) => {
+  const node = await mock(t, (request) => request.answer("v"));
+  await assert.rejects(new Client(node.url, PATIENT).namespace("stock").get("é".repeat(15_000)), /the URL would have more/);
 });
 
 test("a path may have spaces and other scripts", async (t) => {

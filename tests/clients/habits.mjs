@@ -49,6 +49,16 @@ for (const [mode, shop] of Object.entries({ strong: stock, eventual: carts })) {
     }
   });
 
+  test(`each of many puts returns the version of its value in ${mode} mode`, async () => {
+    const puts = Array.from({ length: 40 }, (_, number) => ({ key: `many/${number % 30}`, value: String(number) }));
+    const versions = await Promise.all(puts.map(({ key, value }) => shop.put(key, value, { ttl: HOUR })));
+    for (const { key } of puts) {
+      const entry = await shop.get(key);
+      const writers = puts.filter((put, at) => put.key === key && versions[at] === entry.version);
+      assert.deepEqual([writers.map(({ value }) => value), entry.expiresMs > 0], [[entry.text], true]);
+    }
+  });
+
   test(`a mirror follows its prefix in ${mode} mode`, async (t) => {
     await shop.putJson("flags/größe", { ttl: 5 });
     await shop.add("flags/visits", 3);

@@ -546,6 +546,49 @@ class SharedGets(MockTest):
         self.assertEqual([{entry.text for entry in allowed}, denied.code], [{"1"}, "permission_denied"])
 
 
+class SharedPuts(MockTest):
+    uses_asyncio = True
+
+    def gather(self, keys):
+        async def write():
+            return await asyncio.gather(*(self.data.wrapped.put(key, "v") for key in keys), return_exceptions=True)
+
+        return Awaited.resolve(write())
+
+    def setUp(self):
+        super().setUp()
+        self.node.is_eventual = False
+        self.node.usual = self.answer
+
+    def answer(self, exchange):
+        exchange.answer({"version": "shared"}, duet_position="1.1.1", etag='"own"')
+
+    def test_puts_of_different_keys_share_a_request(self):
+        self.assertEqual(self.gather("abcdefd"), ["own", "own", "own", "shared", "shared", "shared", "own"])
+
+    def test_a_refused_key_fails_only_its_own_put(self):
+        self.node.usual = lambda it: (
+            self.answer(it) if it.query.get("key", "s") != "s" else it.refuse("permission_denied", "caller")
+        )
+        *allowed, denied = self.gather("abcdefs")
+        self.assertEqual([set(allowed), denied.code], [{"own"}, "permission_denied"])
+
+    def test_no_write_overtakes_a_cancelled_put(self):
+        async def write():
+            puts = [asyncio.create_task(self.data.wrapped.put(key, "old")) for key in "abcdef"]
+            await asyncio.to_thread(until, lambda: len(self.node.requests) == 4)
+            puts[-1].cancel()
+            await asyncio.wait([puts[-1]])
+            with self.assertRaises(DuetError):
+                await self.data.wrapped.tuned(timeout=SHORT).put("f", "new")
+            for put in puts:
+                put.cancel()
+
+        self.node.usual = lambda it: it.hang() if it.route.endswith("/batch") else self.answer(it)
+        Awaited.resolve(write())
+        self.assertEqual(len(self.node.requests), 4)
+
+
 class Cancellation(MockTest):
     uses_asyncio = True
 

@@ -51,7 +51,7 @@ const FILES: &[(&str, &str)] = files! {
     "duet/" from "../../../client/javascript/src/": "index.js" "client.js" "namespace.js" "batch.js" "lease.js" "watch.js"
         "transport.js" "session.js" "encoding.js" "error.js" "addresses.js" "arguments.js" "call.js" "changes.js"
         "clock.js" "credentials.js" "http.js" "lock.js" "mirror.js" "options.js" "requests.js" "slots.js" "steps.js"
-        "unsettled.js" "waiting.js" "outbox.js" "environment.js" "departure.js" "node_http.js" "shared_gets.js";
+        "unsettled.js" "waiting.js" "outbox.js" "environment.js" "departure.js" "node_http.js" "sharing.js";
 };
 
 /// Knows the users of one connection.

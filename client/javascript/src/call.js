@@ -114,6 +114,9 @@ export class Call {
   /** @returns {Promise<Outcome>} */
   async #attempt() {
     const { path, session, signal } = this.#request;
+    if (this.#request.needsStrong && !this.#position) {
+      return { error: new DuetError("unsupported", "caller", "the namespace is eventual") };
+    }
     try {
       if (path !== LOGIN) this.#token = await this.#transport.credentials.token(this.#deadline, signal);
       this.#chooseNode();

@@ -29,6 +29,9 @@ import { EXPIRED, until } from "./waiting.js";
 /** @typedef {{ method: string, headers: Record<string, string>, body?: Uint8Array, streams?: boolean }} Message */
 /** @typedef {(address: string, target: string, message: Message) => Delivery} Sender */
 
+/** A node refuses a longer URL without a reason. */
+const LONGEST_URL = 65_536;
+
 /**
  * Returns a sender that uses `fetch`.
  * @param {typeof globalThis.fetch} [fetch]
@@ -62,6 +65,9 @@ export async function exchange(send, address, request, time) {
 
   // The node's own timeout says more than ours, so it comes first.
   const target = `${path}?${encodeQuery({ ...query, timeout: span(0.8 * time) })}`;
+  if (address.length + target.length > LONGEST_URL) {
+    return { error: new DuetError("invalid_request", "caller", `the URL would have more than ${LONGEST_URL} characters`) };
+  }
   const body = request.body === undefined ? undefined : bytes(request.body);
   /** @type {Record<string, string>} */
   const headers = {};

@@ -7,7 +7,7 @@ import { Lock } from "./lock.js";
 import { Mirror } from "./mirror.js";
 import { CALL, KEYS, PAGING, PRECONDITIONS, RANGE, READ, TUNING, WRITE } from "./options.js";
 import { Requests } from "./requests.js";
-import { SharedGets } from "./shared_gets.js";
+import { SharedGets, SharedPuts } from "./sharing.js";
 import { CheckedBatch } from "./steps.js";
 import { EXPIRED, backoff, pause, until } from "./waiting.js";
 import { Watch } from "./watch.js";
@@ -45,17 +45,13 @@ const checkSession = check.matching("the text of a session", /^[\s!-~]*$/);
 export class Namespace {
   #requests;
   #gets;
+  #puts;
 
   /** @param {Requests} requests */
   constructor(requests) {
     this.#requests = requests;
-    this.#gets = new SharedGets(
-      (key, deadline) => this.#entry("keys/", { key, deadline }),
-      (body) => {
-        const deadline = requests.transport.deadline({});
-        return { deadline, done: requests.batch({ body }, { deadline }) };
-      },
-    );
+    this.#gets = new SharedGets(requests, (key, deadline) => this.#entry("keys/", { key, deadline }));
+    this.#puts = new SharedPuts(requests, ({ value, ...args }, deadline) => this.#put({ ...args, deadline }, value));
   }
 
   /** The session as text, for a cookie or another process. */
@@ -140,8 +136,18 @@ export class Namespace {
    * @param {Put} options
    */
   async put(key, value, options = {}) {
-    const answer = await this.#requests.write("PUT", "keys/", keyed(key, options, PUT), { body: check.value(value) });
-    return versionOf(answer);
+    const args = keyed(key, options, PUT);
+    const body = check.value(value);
+    const isPlain = Object.entries(options).every(([name, given]) => given === undefined || (name === "ttl" && given !== "keep"));
+    return isPlain ? this.#puts.put({ key: args.key, value: body, ttl: args.ttl }) : this.#put(args, body);
+  }
+
+  /**
+   * @param {Arguments & { key: Data }} args
+   * @param {Data} body
+   */
+  async #put(args, body) {
+    return versionOf(await this.#requests.write("PUT", "keys/", args, { body }));
   }
 
   /**

@@ -69,10 +69,12 @@ export class Requests {
   /**
    * @param {Pick<CheckedBatch, "body"> & { effect?: CheckedBatch["effect"] }} batch
    * @param {Arguments} args
+   * @param {Partial<Request>} more
    */
-  async batch({ body, effect }, args) {
+  async batch({ body, effect }, args, more = {}) {
     const repeat = effect ? "numbered" : "always";
-    return documentOf(await this.send("POST", "batch", { ...this.tuning, ...args }, { body, effect, repeat, tellsMode: true }));
+    const tuned = { ...this.tuning, ...args };
+    return documentOf(await this.send("POST", "batch", tuned, { body, effect, repeat, tellsMode: true, ...more }));
   }
 
   /**

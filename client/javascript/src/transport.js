@@ -30,6 +30,7 @@ import { nodeSender } from "./node_http.js";
  * @property {Session} [session]
  * @property {Effect} [effect] The data that the request writes.
  * @property {boolean} [tellsMode] Whether a success without a position means that the namespace is eventual.
+ * @property {boolean} [needsStrong] Whether a numbered write fails as `unsupported` in an eventual namespace.
  * @property {"always" | "numbered" | "idempotent" | "never"} [repeat] Whether it is sent again after it may have run.
  *   By default, only a GET is.
  * @property {number} [timeout]

@@ -33,25 +33,6 @@ export type Message = {
     streams?: boolean;
 };
 export type Sender = (address: string, target: string, message: Message) => Delivery;
-/** @import { Request } from "./transport.js" */
-/**
- * @typedef {object} Answer
- * @property {number} status
- * @property {Pick<Headers, "get">} headers
- * @property {Uint8Array} body
- * @property {ReadableStream<Uint8Array> | null} stream
- * @property {number} sentAt The time of `performance.now()` at which the request was sent.
- */
-/** @typedef {{ answer: Answer, error?: undefined } | { answer?: Answer, error: DuetError }} Outcome */
-/**
- * @typedef {object} Delivery A request that is under way.
- * @property {Promise<Omit<Answer, "sentAt">>} answer
- * @property {() => void} abort
- * @property {() => boolean} isUnsent Whether the request has certainly not been written to a connection.
- * @property {() => void} end
- */
-/** @typedef {{ method: string, headers: Record<string, string>, body?: Uint8Array, streams?: boolean }} Message */
-/** @typedef {(address: string, target: string, message: Message) => Delivery} Sender */
 /**
  * Returns a sender that uses `fetch`.
  * @param {typeof globalThis.fetch} [fetch]

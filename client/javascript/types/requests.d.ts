@@ -59,10 +59,11 @@ export declare class Requests {
     /**
      * @param {Pick<CheckedBatch, "body"> & { effect?: CheckedBatch["effect"] }} batch
      * @param {Arguments} args
+     * @param {Partial<Request>} more
      */
     batch({ body, effect }: Pick<CheckedBatch, "body"> & {
         effect?: CheckedBatch["effect"];
-    }, args: Arguments): Promise<any>;
+    }, args: Arguments, more?: Partial<Request>): Promise<any>;
     /**
      * Reads one page after another. The generator returns whether earlier entries were compacted.
      * @param {string} route

@@ -37,6 +37,10 @@ export type Request = {
      */
     tellsMode?: boolean;
     /**
+     * Whether a numbered write fails as `unsupported` in an eventual namespace.
+     */
+    needsStrong?: boolean;
+    /**
      * Whether it is sent again after it may have run.
      * By default, only a GET is.
      */
@@ -82,6 +86,7 @@ export type Request = {
  * @property {Session} [session]
  * @property {Effect} [effect] The data that the request writes.
  * @property {boolean} [tellsMode] Whether a success without a position means that the namespace is eventual.
+ * @property {boolean} [needsStrong] Whether a numbered write fails as `unsupported` in an eventual namespace.
  * @property {"always" | "numbered" | "idempotent" | "never"} [repeat] Whether it is sent again after it may have run.
  *   By default, only a GET is.
  * @property {number} [timeout]

@@ -59,7 +59,7 @@ class Batch:
         self.then = _checked(then, _READS | _WRITES, "steps from the module `step`")
         self.otherwise = _checked(otherwise, _READS | _WRITES, "steps from the module `step`")
 
-    def send(self, target: Target, *, defer: bool = False) -> Operation[dict[str, Any]]:
+    def send(self, target: Target, *, defer: bool = False, needs_strong: bool = False) -> Operation[dict[str, Any]]:
         steps = [item for one in self.then + self.otherwise for item in one.items()]
         writes = [(kind, fields) for kind, fields in steps if kind in _WRITES]
         footprint = Footprint(
@@ -74,6 +74,7 @@ class Batch:
         query = target.tuning.for_read({"copies": target.tuning.copies, "defer": defer})
         body = to_json({"if": self.conditions, "then": self.then, "else": self.otherwise})
         request = Request("POST", "batch", query, body=body, repeat=repeat, footprint=footprint if writes else None)
+        request.needs_strong = needs_strong
         return dict((yield from target.send(request)).json())
 
 

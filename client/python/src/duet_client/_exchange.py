@@ -44,10 +44,14 @@ class Request:
     wait_until: float | None = None
     """The time until which the node may hold a request for a lock."""
     stream: bool = False
+    needs_strong: bool = False
+    """Whether a numbered write fails as `unsupported` in an eventual namespace."""
 
     def changed(self, method: str, path: str, query: Query, headers: Mapping[str, str]) -> Request:
         """Returns a copy with other parts. `dataclasses.replace` would take a tenth of the time of a call."""
-        return Request(method, path, query, headers, self.body, self.repeat, self.footprint, self.wait_until, self.stream)
+        return Request(
+            method, path, query, headers, self.body, self.repeat, self.footprint, self.wait_until, self.stream, self.needs_strong
+        )
 
 
 @dataclass(slots=True)

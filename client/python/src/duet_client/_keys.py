@@ -66,7 +66,7 @@ def put(
 
 def put_json(target: Target, key: Data, value: object, **options: Unpack[Put]) -> Operation[str]:
     """Writes a value as JSON, with the options of `put`."""
-    return put(target, key, _encode_json(value), **options)
+    return put(target, key, encode_json(value), **options)
 
 
 def delete(target: Target, key: Data, *, if_version: str | None = None) -> Operation[None]:
@@ -99,7 +99,7 @@ def update[Updated: Data | Delete](
 
 def update_json(target: Target, key: Data, function: Callable[[Any], Any]) -> Operation[Any]:
     """Works like `update`, but the function gets and returns decoded JSON."""
-    return _update(target, key, function, Entry.json, _encode_json)
+    return _update(target, key, function, Entry.json, encode_json)
 
 
 def condition(version: str | None, absent: bool = False) -> dict[str, str]:
@@ -159,5 +159,5 @@ def _reason(error: DuetError, conflict: CompareFailed | None) -> DuetError:
     return conflict if conflict and error.code == "timed_out" else error
 
 
-def _encode_json(value: object) -> bytes:
+def encode_json(value: object) -> bytes:
     return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()

@@ -52,6 +52,8 @@ class SessionCall(Call):
         footprint = self._request.footprint
         if self._request.stream and self._route.has_bad_gateway:
             yield from self._await_proxy()
+        if footprint and not self.sent:
+            yield from self._await_abandoned_writes()
         if footprint and (earlier := self._session.unsettled.limit(footprint)):
             yield from self._await_earlier_writes(earlier)
 
@@ -65,6 +67,8 @@ class SessionCall(Call):
 
             if footprint and not self.sent:
                 yield from self._prepare_write()
+            if self._request.needs_strong and not self._position:
+                raise DuetError("unsupported", "caller", "the namespace is eventual")
             covered = self._session.tokens()
             tokens = covered if _fit(covered) else (yield from self._shorten(covered))
             token = (yield from self._log_in()) if self._nodes.login else self._nodes.token
@@ -94,6 +98,12 @@ class SessionCall(Call):
             # Nodes of release 0.3 lack this route, but their refusal serves as well.
             if error.is_passing:
                 raise
+
+    def _await_abandoned_writes(self) -> Operation[None]:
+        for ended in self._writes.numbers.get().abandoned():
+            yield Wait(ended, self._last_start)
+            if not ended.is_set:
+                raise timed_out("a cancelled write of this client may still run")
 
     def _await_earlier_writes(self, limit: int) -> Operation[None]:
         """Waits until no unsettled write of the same keys can run. The node would wait too, but within one attempt's time."""

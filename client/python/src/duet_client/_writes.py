@@ -4,6 +4,7 @@ import os
 import threading
 from dataclasses import dataclass
 
+from ._effects import Signal
 from ._forks import Owner, PerProcess
 
 NO_POSITION = "0.0.0"
@@ -18,6 +19,7 @@ class Numbers:
         self._last = 0
         self._open: dict[int, None] = {}
         """The writes that have not ended, in ascending order."""
+        self._abandoned: set[Signal] = set()
         self._lock = threading.Lock()
         self._owner = Owner()
 
@@ -33,6 +35,19 @@ class Numbers:
         if self._owner.is_this_process:
             with self._lock:
                 del self._open[number]
+
+    def abandon(self, ended: Signal) -> None:
+        """Notes a write whose caller has left, and that continues until the signal. No later write may overtake it."""
+        with self._lock:
+            self._abandoned.add(ended)
+
+    def abandoned(self) -> list[Signal]:
+        """Returns the signals of those writes that have not ended."""
+        if not self._abandoned:
+            return []
+        with self._lock:
+            self._abandoned = {ended for ended in self._abandoned if not ended.is_set}
+            return list(self._abandoned)
 
     def headers(self, number: int, position: str) -> dict[str, str]:
         """Returns the headers with which a write runs at most once."""

@@ -18,7 +18,7 @@ from ._mirrors import MirrorBase
 from ._nodes import Nodes
 from ._options import ReadOne, Watching
 from ._pools import Direct, Pools
-from ._shared_gets import SharedGets
+from ._sharing import SharedGets, SharedPuts
 from ._target import Target
 from ._values import Entry, Event
 from ._watches import WatchBase
@@ -101,6 +101,7 @@ class Namespace(NamespaceBase[Connection]):
     """The data of a namespace. It reads its own writes, through every node and in both modes."""
 
     _gets: SharedGets | None = None
+    _puts: SharedPuts | None = None
 
     async def get(self, key: Data, **read: Unpack[ReadOne]) -> Entry | None:
         """Reads a plain key. Returns `None` if the key is absent. The gets of many tasks share requests."""
@@ -117,8 +118,24 @@ class Namespace(NamespaceBase[Connection]):
         entry = await self.get(key, **read)
         return entry.json() if entry else None
 
-    put = _on_data(_keys.put)
-    put_json = _on_data(_keys.put_json)
+    async def put(self, key: Data, value: Data, **options: Unpack[_keys.Put]) -> str:
+        """Writes a value, and returns its version. If a condition fails, it raises `CompareFailed`.
+
+        In a strong namespace, the puts of many tasks share requests.
+        """
+        ttl = options.get("ttl")
+        if options.keys() - {"ttl"} or isinstance(ttl, str):
+            return await Runner(self._pools).run(_keys.put(self._target, key, value, **options))
+
+        puts = self._puts
+        if puts is None or puts.loop is not asyncio.get_running_loop():
+            puts = self._puts = SharedPuts(self._pools, self._target)
+        return await puts.put(key, value, ttl)
+
+    async def put_json(self, key: Data, value: object, **options: Unpack[_keys.Put]) -> str:
+        """Writes a value as JSON, with the options of `put`."""
+        return await self.put(key, _keys.encode_json(value), **options)
+
     update = _on_data(_keys.update)
     update_json = _on_data(_keys.update_json)
     delete = _on_data(_keys.delete)
