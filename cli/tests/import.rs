@@ -131,6 +131,12 @@ fn a_fault_in_json_names_line_and_key() {
     refuses("a.jsonl", format!("{good}{{\"key\":\"\",\"value\":\"x\"}}"), &[], &["line 2", "the key is empty"]);
     refuses("a.jsonl", b"{\"key\":\"a\",\"value\":\"K\xe4se\"}\n", &[], &["iconv -f WINDOWS-1252 -t UTF-8"]);
     refuses("a.jsonl", "k\tv\n", &[], &["line 1"]);
+    refuses(
+        "a.jsonl",
+        format!("{good}{{\"key\":\"b\",\"value\":\n{good}{good}"),
+        &[],
+        &["line 2: the record has no end"],
+    );
 }
 
 #[test]

@@ -20,7 +20,7 @@ const RECORDS: &str = "A record in JSON lines:  {\"key\":\"order/1\",\"value\":\
                        A member of a set:       {\"key\":\"tags\",\"member\":\"red\"}\n\
                        A field of a map:        {\"key\":\"cart\",\"field\":\"tea\",\"field_value\":\"2\"}\n\n\
                        duet also reads exports of Consul, etcdctl, redis-dump and redis-cli in JSON, and all of these \
-                       compressed by gzip. It checks the whole file before it writes the first record.";
+                       compressed by gzip. It checks the form of the whole file before it writes the first record.";
 
 #[derive(Debug, Args)]
 #[command(after_help = RECORDS)]

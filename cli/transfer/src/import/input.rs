@@ -289,6 +289,11 @@ impl Input {
         }
     }
 
+    /// Returns the byte that was consumed last.
+    pub(super) fn last_byte(&self) -> Option<u8> {
+        self.buffer[..self.at].last().copied()
+    }
+
     fn forget_consumed(&mut self) -> io::Result<()> {
         self.count()?;
         if !self.kept {

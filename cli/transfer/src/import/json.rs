@@ -122,9 +122,18 @@ pub(super) fn read(input: Input, dialect: Option<Dialect>, sink: Sink<'_>) -> Re
             Err(error) if error.is_io() => return Err(io::Error::from(error).into()),
             Err(_) => input.borrow_mut().begin_record(),
         }
+        let line = input.borrow_mut().line()?;
+        let is_object = input.borrow().last_byte() == Some(b'{');
         let node = Node { walk: &mut walk, outermost: true, list: false };
         if let Err(error) = node.deserialize(&mut json) {
-            return Err(walk.failure(error, lines));
+            // A record that is cut short swallows the next lines, so the parser fails at the beginning of a later record.
+            let is_cut_short = is_object && error.is_syntax() && error.column() == 1;
+            return Err(match walk.failure(error, lines) {
+                Halt::Fault(fault) if is_cut_short && let Some(later) = fault.line.filter(|later| *later > line) => {
+                    Fault::at(line, format!("the record has no end, and line {later} does not continue it")).into()
+                }
+                halt => halt,
+            });
         }
     }
     walk.finish()
