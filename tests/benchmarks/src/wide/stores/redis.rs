@@ -58,6 +58,7 @@ pub(super) fn words<'a>(op: Op, job: &'a Job, record: &'a Record) -> Result<Vec<
         Op::Get => vec!["GET", key],
         Op::Add => vec!["INCR", key],
         Op::AddMember => vec!["SADD", name, key],
+        Op::RemoveMember => vec!["SREM", name, key],
         Op::SetSize => vec!["SCARD", name],
         Op::Members => vec!["SMEMBERS", name],
         Op::DeleteSet => vec!["DEL", name],
