@@ -164,6 +164,12 @@ pub enum Planted {
     TicketsBeforeSync,
     /// Lets a new eventual member serve reads as soon as it has its first copy.
     NewMembersReadAtOnce,
+    /// Counts each page of a large strong range at another moment.
+    CountsInPages,
+    /// Moves replicas to a new zone, although another zone loses its majority or a node that defers loses its replica.
+    NewZonesTakeReplicas,
+    /// Gives a new zone a vote in the catalog, although another zone loses its majority.
+    NewZonesTakeVotes,
     /// A bug of the gate.
     Gate(duet_gate::Planted),
 }

@@ -188,6 +188,14 @@ impl Handle {
         self.at_present(id, |view| Ok(Outcome::Items(duet_typed::page(&Stored::new(view, id.namespace), scan)?)))
     }
 
+    /// Like [`Handle::present`], for a count of keys or of elements. It takes long for a large range.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or a record is damaged.
+    pub fn present_count(&self, id: EpochId, op: Op) -> Result<Option<(u64, Outcome)>, StoreError> {
+        self.at_present(id, |view| Ok(duet_typed::count(&Stored::new(view, id.namespace), op)?))
+    }
+
     fn at_present(
         &self,
         EpochId { namespace, epoch }: EpochId,

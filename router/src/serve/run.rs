@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use duet_proto::{
-    Action, Answer, Consistency, DataRequest, Epoch, EpochId, Error, ItemScan, KeyRange, Mode, Op, ScanLimit, Stage,
-    Token, Watch, deferred::ReplayedWrite, limits, planted_bug,
+    Action, Answer, Consistency, DataRequest, Epoch, EpochId, Error, ItemScan, KeyRange, Mode, Op, Outcome,
+    ScanLimit, Stage, Token, Watch, deferred::ReplayedWrite, limits, planted_bug,
 };
 use duet_store::stages;
 use tokio::time::Instant;
@@ -93,6 +93,10 @@ pub(super) async fn request(
         engines::call(cluster, record, copy, deadline).await?
     };
 
+    if matches!(&answer.outcome, Outcome::Listed(page) if page.rest.is_some()) && record.mode == Mode::Strong {
+        Box::pin(complete_count(serving, id, request, &mut answer.outcome)).await?;
+    }
+
     // The next epoch uses the same records, so a read may have seen its writes. Only strong replicas
     // need this check, because eventual ones are frozen before the next epoch begins.
     if !request.op.is_write() && has_next_epoch(cluster, view, record) {
@@ -128,6 +132,30 @@ async fn answer(
         Query::PastPage { revision } => past::page(serving, record, &request.op, revision, deadline).await,
         Query::Conflicts => conflicts::answer(serving, record, &request.op).await,
     }
+}
+
+/// Replaces the first page of a count by the whole count. The driver has made sure that the store is new enough.
+///
+/// Each further page would show another moment, so the sum could be a number that the range has never had.
+async fn complete_count(
+    serving: &Serving,
+    id: EpochId,
+    request: &DataRequest,
+    first_page: &mut Outcome,
+) -> Result<(), Error> {
+    planted_bug!(serving.cluster, CountsInPages, return Ok(()));
+    let op = copy_for_engine(request, None).op;
+    // A client that asks for small pages wants only the beginning of the range.
+    let is_limited = matches!(&op, Op::List(scan) if scan.limit.entries < limits::SCAN_ENTRIES);
+    if op.is_count()
+        && !is_limited
+        && !request.options.with_deferred
+        && let Some((_, whole)) =
+            storage::long_read(serving, id.namespace, move |strong| strong.present_count(id, op)).await?
+    {
+        *first_page = whole;
+    }
+    Ok(())
 }
 
 /// Returns the request that the engine gets. It is a copy, because a switch may require another attempt.

@@ -64,7 +64,7 @@ pub use ends::{ended_part, kept_end};
 pub use events::{events, notice};
 pub use hidden::hidden;
 pub use late::{LateVerdict, judge_late};
-pub use list::list;
+pub use list::{count, list};
 pub use once::reversals;
 pub use planted::Planted;
 pub use ranges::range_tombstone;

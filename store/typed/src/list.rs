@@ -11,6 +11,8 @@ use crate::{Fault, RowIter, Rows, page, read::first_items, size};
 
 /// A folder or a typed value needs seeks, which cost as much as passing this many deleted keys.
 const SEEK_COST: usize = 4;
+/// The pages of one count. They have 2.5 million plain keys, or 4 million elements, and take a few seconds at most.
+const COUNTED_PAGES: usize = 256;
 
 /// Answers a request for a page of keys or of elements.
 ///
@@ -27,6 +29,25 @@ pub fn list(rows: &dyn Rows, op: &Op) -> Result<Outcome, Fault> {
         Op::List(scan) => key_page(rows, scan).map(|page| Outcome::Listed(page.into())),
         _ => Err(Error::InvalidRequest { why: "the operation is no list".into() }.into()),
     }
+}
+
+/// Answers a count with as many pages as a request has time for. The rest of the result is that of the last page.
+///
+/// # Errors
+/// [`Fault`], also for any other operation.
+pub fn count(rows: &dyn Rows, mut op: Op) -> Result<Outcome, Fault> {
+    let mut total = KeyPage::default();
+    for _ in 0..COUNTED_PAGES {
+        let Outcome::Listed(page) = list(rows, &op)? else { break };
+        total.count += page.count;
+        total.rest = page.rest;
+        match (&mut op, total.rest.clone()) {
+            (Op::List(scan), Some(rest)) => scan.range = rest,
+            (Op::Items(scan), Some(rest)) => scan.from = rest.start,
+            _ => break,
+        }
+    }
+    Ok(Outcome::Listed(total.into()))
 }
 
 fn key_page(rows: &dyn Rows, scan: &KeyScan) -> Result<KeyPage, Fault> {

@@ -39,6 +39,7 @@ pub fn run_lists(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         compare(&files, &model, rng).await?;
         compare(&past, &earlier, rng).await?;
         follow_size(&files, rng).await?;
+        count_during_swaps(&files).await?;
 
         let mut begun = files.list(KeyRange::all()).with_types().reverse().page(2);
         begun.next().await.transpose().map_err(text)?;
@@ -100,6 +101,33 @@ async fn follow_size(files: &Namespace, rng: &mut ChaCha8Rng) -> Result<(), Stri
     }
     tags.delete().await.map_err(text)?;
     check(tags.size().await.map_err(text)? == 0, "a deleted set has a size")
+}
+
+/// Asks for the size of a set while transactions replace its members. Each moves a member from one end to the other.
+async fn count_during_swaps(files: &Namespace) -> Result<(), String> {
+    const SIZE: u64 = 40;
+    let member = |number: u64| format!("{number:03}");
+    let first = (0..SIZE).fold(files.batch(), |batch, number| batch.add_member("window", member(number)));
+    until(async || first.clone().run().await.map_err(text)).await?;
+
+    let window = files.set("window");
+    let swaps = async {
+        for oldest in 0..SIZE {
+            let swap =
+                files.batch().remove_member("window", member(oldest)).add_member("window", member(oldest + SIZE));
+            until(async || swap.clone().run().await.map_err(text)).await?;
+        }
+        Ok(())
+    };
+    let sizes = async {
+        for _ in 0..5 {
+            let size = window.size().await.map_err(text)?;
+            check(size == SIZE, &format!("a set has never had the size {size}"))?;
+        }
+        Ok::<_, String>(())
+    };
+    tokio::try_join!(swaps, sizes)?;
+    window.delete().await.map(drop).map_err(text)
 }
 
 async fn compare(files: &Namespace, model: &Model, rng: &mut ChaCha8Rng) -> Result<(), String> {
