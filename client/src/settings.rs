@@ -30,6 +30,8 @@ pub struct Settings {
     pub one_copy: bool,
     /// The rules by which it is placed.
     pub placement: Placement,
+    /// Whether its replicas [spread](SettingsChange::spread) over all zones.
+    pub spread: bool,
 }
 
 /// New values for some settings, for [`Admin::change_settings`]. `None` switches a setting off.
@@ -98,6 +100,11 @@ impl SettingsChange {
         SettingsChange(SettingsPatch { automatic: Some(automatic), ..self.0 })
     }
 
+    /// Lets the replicas spread over all zones. Otherwise a zone keeps its majority, and a namespace that defers keeps its nodes.
+    pub fn spread(self, spread: bool) -> SettingsChange {
+        SettingsChange(SettingsPatch { spread: Some(spread), ..self.0 })
+    }
+
     /// Sets the zone in which the leader should be.
     pub fn leader_zone(self, leader_zone: Option<Zone>) -> SettingsChange {
         SettingsChange(SettingsPatch { leader_zone: Some(leader_zone), ..self.0 })
@@ -149,6 +156,7 @@ impl Settings {
             deferred: settings.deferred,
             one_copy: settings.one_copy,
             placement: settings.placement(),
+            spread: settings.spread,
         }
     }
 }

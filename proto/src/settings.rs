@@ -90,6 +90,8 @@ settings! {
     14 => deferred: bool, in Deferral;
     /// Whether an eventual write that needs one copy is acknowledged without a second one, although a second member answers.
     15 => one_copy: bool, in Copies;
+    /// Whether the replicas spread over all zones, although one zone has their majority or the namespace defers writes.
+    16 => spread: bool, in Spread;
 }
 
 /// Settings that share a permission, and an entry in the audit log.
@@ -115,6 +117,8 @@ pub enum SettingGroup {
     Deferral,
     /// The wait for a second copy.
     Copies,
+    /// The spreading over zones.
+    Spread,
 }
 
 impl SettingsPatch {

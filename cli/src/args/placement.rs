@@ -93,6 +93,12 @@ pub(crate) struct Place {
     /// Keep the replicas where they are
     #[arg(long)]
     pub(crate) fixed: bool,
+    /// Let the replicas spread over all zones, also if a zone then loses its majority
+    #[arg(long, conflicts_with = "keep_zones")]
+    pub(crate) spread: bool,
+    /// Let a zone keep its majority, and a namespace that defers keep its nodes; this is the default
+    #[arg(long)]
+    pub(crate) keep_zones: bool,
     /// Keep the leader in this zone whenever a replica there can lead
     #[arg(long, value_name = "ZONE", value_parser = zone, conflicts_with = "any_zone")]
     pub(crate) leader_zone: Option<Zone>,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use duet_client::{Balance, Class, Client, NamespaceName, Placement, SettingsChange, Zone};
+use duet_client::{Balance, Class, Client, NamespaceName, Placement, Settings, SettingsChange, Zone};
 use duet_command::{
     failure::{Exit, Failure},
     output::{Printer, say, table},
@@ -90,6 +90,7 @@ struct Placed {
     name: NamespaceName,
     #[serde(flatten)]
     rules: Placement,
+    spread: bool,
 }
 
 /// Runs `duet ns place`.
@@ -111,10 +112,13 @@ pub(super) async fn place(client: &Client, args: &Place, printer: Printer) -> Re
     if args.automatic || args.fixed {
         change = change.automatic(args.automatic);
     }
+    if args.spread || args.keep_zones {
+        change = change.spread(args.spread);
+    }
 
     let mut placed = Vec::new();
     for name in names {
-        let rules = admin.change_settings(name.as_str(), change.clone()).await?.placement;
+        let Settings { placement: rules, spread, .. } = admin.change_settings(name.as_str(), change.clone()).await?;
         if let Some(zone) = args.leader_zone.as_ref().filter(|_| !rules.automatic) {
             let members = admin.namespace(name.as_str()).await?.members;
             if !client
@@ -128,12 +132,17 @@ pub(super) async fn place(client: &Client, args: &Place, printer: Printer) -> Re
                 ));
             }
         }
-        placed.push(Placed { name, rules });
+        placed.push(Placed { name, rules, spread });
     }
-    let row = |Placed { name, rules }: &Placed| {
+    let row = |Placed { name, rules, spread }: &Placed| {
         vec![
             name.to_string(),
-            if rules.automatic { "automatic" } else { "fixed" }.into(),
+            match (rules.automatic, spread) {
+                (true, true) => "automatic, spread",
+                (true, false) => "automatic",
+                (false, _) => "fixed",
+            }
+            .into(),
             rules.leader_zone.as_ref().map_or("–".into(), ToString::to_string),
         ]
     };

@@ -189,6 +189,7 @@ pub fn describe_setting(group: SettingGroup, new: &NamespaceSettings) -> (&'stat
             ("set recording", format!("{:?}, when full {:?}", new.recorded, new.when_full).to_lowercase())
         }
         SettingGroup::Placement => ("set placement", if new.automatic { "automatic" } else { "fixed" }.into()),
+        SettingGroup::Spread => ("set placement", if new.spread { "spread" } else { "keep zones" }.into()),
         SettingGroup::LeaderZone => {
             ("set leader zone", new.leader_zone.as_ref().map_or("(any)".into(), ToString::to_string))
         }

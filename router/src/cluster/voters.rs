@@ -3,13 +3,13 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use duet_engine_strong::{GroupInfo, MembersChange, Membership};
-use duet_proto::{Boot, Epoch, Error, NamespaceId, NamespaceName, NodeId, NodePhase};
+use duet_proto::{Boot, Epoch, Error, NamespaceId, NamespaceName, NodeId, NodePhase, Zone, planted_bug};
 use tokio::time::{Instant, sleep};
 
 use super::{Cluster, LATER, PLAN_TIMEOUT, SOON, audit, monitor};
 use crate::{
-    catalog::{View, plan},
-    placement::choose_voters,
+    catalog::{NamespaceRecord, View, plan},
+    placement::{Anchor, Nodes, choose_voters, majority_zone},
 };
 
 /// The time from the loss of a node's vote until its removal is committed, roughly.
@@ -64,12 +64,10 @@ fn membership(cluster: &Cluster, view: &View, group: &GroupInfo) -> Membership {
     // Founders without an entry are about to register themselves.
     let started =
         BTreeSet::from_iter(all.filter(|node| view.nodes.get(node).is_none_or(|entry| entry.record.boot > Boot(0))));
-    let mut voters = choose_voters(
-        &monitor::nodes(cluster, view),
-        &group.voters,
-        cluster.config.me,
-        &monitor::away(cluster, view),
-    );
+    let nodes = monitor::nodes(cluster, view);
+    let mut home = home_zone(view, &nodes, &group.voters);
+    planted_bug!(cluster, NewZonesTakeVotes, home = None);
+    let mut voters = choose_voters(&nodes, &group.voters, cluster.config.me, &monitor::away(cluster, view), home);
 
     // They keep their votes. Otherwise the first founder would be the only voter for a moment, and its failure would stop the
     // cluster. A removal cannot count on them: its check of the majority knows only nodes with an entry.
@@ -77,6 +75,20 @@ fn membership(cluster: &Cluster, view: &View, group: &GroupInfo) -> Membership {
         voters.extend(view.starting_founders().filter(|node| group.voters.contains(node)));
     }
     Membership { learners: &started - &voters, voters, term: Some(group.term) }
+}
+
+/// Returns the zone that has the majority of the voters, if a namespace keeps its own majority there. Its programs then expect
+/// that zone to work alone.
+fn home_zone<'a>(view: &View, nodes: &'a Nodes, voters: &BTreeSet<NodeId>) -> Option<&'a Zone> {
+    let site = |id: &NodeId| nodes.get(id).map(|node| &node.site);
+    let home = majority_zone(voters.iter().filter_map(site))?;
+    let is_anchored = |record: &NamespaceRecord| {
+        Anchor::of(view.settings_of(record.id)) != Anchor::Nothing
+            && majority_zone(record.target().iter().filter_map(site)) == Some(home)
+    };
+    let mut namespaces = view.namespaces.iter().filter(|(name, _)| !name.is_system());
+    let has_tie_breaker = nodes.values().any(|node| node.site.tie_breaker);
+    (!has_tie_breaker && namespaces.any(|(_, entry)| is_anchored(&entry.record))).then_some(home)
 }
 
 fn leaving(view: &View) -> Option<NodeId> {

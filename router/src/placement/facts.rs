@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use duet_proto::{Mode, NamespaceName, NodeId, NodePhase, Placement, Site};
 
-use super::Horizon;
+use super::{Anchor, Horizon};
 use crate::catalog::NamespaceRecord;
 
 /// The state of the cluster, as far as one node knows it.
@@ -50,6 +50,7 @@ pub(crate) struct Namespace {
     pub(crate) name: NamespaceName,
     pub(crate) record: Arc<NamespaceRecord>,
     pub(crate) rules: Placement,
+    pub(crate) anchor: Anchor,
     /// The size of the largest replica.
     pub(crate) bytes: u64,
     /// The requests per second of all members.

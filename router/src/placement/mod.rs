@@ -8,12 +8,14 @@
 //! | module | decision |
 //! | --- | --- |
 //! | `facts` | whether an outage stops all moves |
+//! | `anchor` | which zones and nodes a namespace keeps |
 //! | `replicas` | which replica moves to which node |
 //! | `leaders` | which leadership moves to which member |
 //! | `voters` | which nodes vote in the catalog's group |
 //!
 //! The planner remembers nothing, so any node can take over. `specs/placement.md` explains why its moves come to an end.
 
+mod anchor;
 pub(crate) mod driver;
 mod facts;
 mod leaders;
@@ -30,6 +32,7 @@ use duet_proto::{BlockedMove, NamespaceId, NodeId};
 use parking_lot::Mutex;
 
 pub(crate) use self::{
+    anchor::{Anchor, majority_zone},
     facts::{Facts, Health, Namespace, Node, Nodes, outage, same_zone},
     voters::{VOTERS, choose_voters},
 };

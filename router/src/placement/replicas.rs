@@ -8,7 +8,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use duet_proto::{BlockedMove, Mode, NodeId, NodePhase, limits};
 
-use super::{Facts, Health, Horizon, Namespace, Node, Reason, Step, same_zone};
+use super::{Anchor, Facts, Health, Horizon, Namespace, Node, Reason, Step, same_zone};
 use crate::catalog::{NamespaceState, plan::MAX_EARLIER};
 
 /// The weight of a replica without data and load, in bytes.
@@ -197,12 +197,15 @@ impl<'a> Planner<'a> {
             && namespace.source().is_some()
             && self.of(&record.members).all(|member| self.is_movable(namespace, member));
         let leaver = self.of(&record.members).filter(|_| is_due).max_by_key(|member| {
-            let has_stood_in = |(of, by): (&NodeId, &NodeId)| *by == member.id && record.members.contains(of);
+            let has_stood_in =
+                record.extension.displaced.iter().any(|(of, by)| *by == member.id && record.members.contains(of));
             (
                 !namespace.current.contains(&member.id),
                 member.node.phase != NodePhase::Serving,
+                has_stood_in && namespace.anchor != Anchor::Nothing,
+                self.keeps_zones(namespace, member.id, NodeId(0)),
                 Drawbacks::of(member.node, &self.others(namespace, member.id), namespace),
-                record.extension.displaced.iter().any(has_stood_in),
+                has_stood_in,
                 namespace.leader != Some(member.id),
                 member.weight,
             )
@@ -264,6 +267,7 @@ impl<'a> Planner<'a> {
             let is_natural = Some(to.id) == successor || record.members.contains(&to.id);
             (
                 !is_natural,
+                !self.keeps_zones(namespace, from, to.id),
                 Drawbacks::of(to.node, &others, namespace),
                 !to.node.is_fit(self.horizon),
                 to.weight,
@@ -294,8 +298,11 @@ impl<'a> Planner<'a> {
         namespace.record.extension.displaced.iter().find_map(|(&to, &from)| {
             let others = self.others(namespace, from);
             let drawbacks = |node| Some(Drawbacks::of(self.shares.get(&node)?.node, &others, namespace));
+            // The repair may have taken the majority from a zone that had no other node.
+            let restored = others.iter().copied().chain([self.shares.get(&to)?.node]).map(|node| &node.site);
+            let is_anchored = namespace.anchor.holds(restored) && !drawbacks(from)?.tie_breaker;
             let fits = members.contains(&from)
-                && drawbacks(to)? <= drawbacks(from)?
+                && (is_anchored || drawbacks(to)? <= drawbacks(from)?)
                 && can_spare(namespace, &self.shares[&to]);
             fits.then_some(Step { namespace: at, from, to, reason: Reason::Returned })
         })
@@ -307,7 +314,11 @@ impl<'a> Planner<'a> {
             let others = self.others(namespace, from.id);
             let before = Drawbacks::of(from.node, &others, namespace);
             let better = self.shares.values().map(|to| (Drawbacks::of(to.node, &others, namespace), to));
-            let better = better.filter(|(after, to)| *after < before && can_spare(namespace, to));
+            // The operator has asked for a replica in the zone of the leader.
+            let is_asked = |after: &Drawbacks| before.none_in_leader_zone && !after.none_in_leader_zone;
+            let better = better.filter(|(after, to)| {
+                *after < before && can_spare(namespace, to) && (is_asked(after) || self.may_move(namespace, from, to))
+            });
             let (after, to) = better.min_by_key(|(after, to)| (*after, to.weight, to.node.load))?;
             let reason = if after.members_in_its_zone < before.members_in_its_zone {
                 Reason::Zones
@@ -335,10 +346,23 @@ impl<'a> Planner<'a> {
             let drawbacks = |share: &Share<'_>| Drawbacks::of(share.node, &others, namespace);
             let to = lighter
                 .filter(|to| drawbacks(to) == drawbacks(from) && can_spare(namespace, to))
+                .filter(|to| self.may_move(namespace, from, to))
                 .min_by_key(|to| (to.weight, to.node.load))?;
             Some((from.weight - to.weight, Step { namespace: at, from: from.id, to: to.id, reason: Reason::Weight }))
         };
         self.of(&namespace.record.members).filter_map(best_for).max_by_key(|(gap, _)| *gap).map(|(_, step)| step)
+    }
+
+    /// Returns whether the anchor of a namespace allows a move that is not necessary.
+    fn may_move(&self, namespace: &Namespace, from: &Share<'_>, to: &Share<'_>) -> bool {
+        namespace.anchor != Anchor::Nodes && self.keeps_zones(namespace, from.id, to.id)
+    }
+
+    /// Returns whether a step keeps the zones of a namespace. Either node may be 0.
+    fn keeps_zones(&self, namespace: &Namespace, from: NodeId, to: NodeId) -> bool {
+        let site = |id| self.shares.get(&id).map(|share| &share.node.site);
+        let others = Vec::from_iter(self.others(namespace, from).into_iter().map(|node| &node.site));
+        namespace.anchor.keeps_zones(&others, site(from), site(to))
     }
 
     /// Adds a move to the plan, unless it must wait.

@@ -4,11 +4,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use duet_proto::{GroupRole, MemberProgress, Mode, NamespaceId, NamespaceStatus, NodeId, QuorumHealth};
+use duet_proto::{GroupRole, MemberProgress, Mode, NamespaceId, NamespaceStatus, NodeId, QuorumHealth, planted_bug};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Facts, Health, Namespace, Placer};
+use super::{Anchor, Facts, Health, Namespace, Placer};
 use crate::{
     catalog::View,
     cluster::{
@@ -128,6 +128,8 @@ pub(super) fn facts_of(placer: &Placer, view: &View, inventories: BTreeMap<NodeI
             };
             // The bounds keep sums from overflowing, whatever a peer says.
             let bytes = replicas.iter().map(|(_, replica)| replica.bytes.min(1 << 46)).max();
+            let mut anchor = Anchor::of(view.settings_of(record.id));
+            planted_bug!(placer.cluster, NewZonesTakeReplicas, anchor = Anchor::Nothing);
             Namespace {
                 name: name.clone(),
                 bytes: bytes.or(sizes.get(&record.id).copied()).unwrap_or(0),
@@ -135,6 +137,7 @@ pub(super) fn facts_of(placer: &Placer, view: &View, inventories: BTreeMap<NodeI
                 leader: leader.map(|(_, node)| node),
                 current: replicas.iter().map(|(node, _)| *node).filter(is_current).collect(),
                 rules: view.settings_of(record.id).placement(),
+                anchor,
                 resting: view.safeguards_of(name).restoring,
                 record,
             }

@@ -43,6 +43,7 @@ impl Model {
             name,
             record: record.into(),
             rules: Placement { automatic: true, leader_zone: None },
+            anchor: Anchor::default(),
             bytes,
             load,
             leader: None,
@@ -158,6 +159,7 @@ fn sixty_four_nodes_with_ten_thousand_namespaces_end_even() {
         let members = Vec::from_iter(zones.iter().map(|first| first + step * model.rng.random_range(0..56 / step)));
         let bytes = 1 << model.rng.random_range(10..25);
         model.add([Mode::Strong, Mode::Strong, Mode::Eventual][at % 3], &members, bytes, 0);
+        model.facts.namespaces[at].anchor = Anchor::Nothing;
     }
     model.node(7).health = Health::Dead;
     model.node(12).phase = NodePhase::Draining;
@@ -190,7 +192,8 @@ fn the_moves_of_any_cluster_end_and_keep_its_copies() {
             let replicas = rng.random_range(1..=5);
             let members = (1..=nodes).sample(&mut rng, replicas);
             model.add(mode, &members, 1 << rng.random_range(0..34), 1 << rng.random_range(0..16));
-            let rules = &mut model.facts.namespaces.last_mut().unwrap().rules;
+            let Namespace { rules, anchor, .. } = model.facts.namespaces.last_mut().unwrap();
+            *anchor = [Anchor::Nothing, Anchor::Nothing, Anchor::Zones, Anchor::Nodes][rng.random_range(0..4)];
             rules.automatic = rng.random_bool(0.8);
             rules.leader_zone = "b".parse().ok().filter(|_| rng.random_bool(0.3));
         }
@@ -240,6 +243,68 @@ fn a_tie_breaker_completes_two_zones_and_does_not_lead() {
     assert!(model.members(0).contains(&1) && model.members(1) != [1]);
     assert_eq!(model.facts.namespaces[0].leader, Some(NodeId(4)));
     assert_ne!(model.facts.namespaces[2].leader, Some(NodeId(1)));
+}
+
+/// Returns the members of a namespace on the first three nodes, beside many that make other nodes look light.
+fn settled(zones: &str, anchor: Anchor, change: impl FnOnce(&mut Model)) -> Vec<u32> {
+    let mut model = Model::new(zones, 0);
+    for at in 0..8 {
+        model.add(Mode::Strong, &[1, 2, 3], 1 << 20, 0);
+        model.facts.namespaces[at].anchor = anchor;
+        model.facts.namespaces[at].rules.automatic = at == 0;
+    }
+    change(&mut model);
+    model.settle();
+    model.members(0)
+}
+
+#[test]
+fn a_zone_keeps_its_majority_and_a_namespace_that_defers_keeps_its_nodes() {
+    let zones_of = |zones: &str, anchor| {
+        let mut found =
+            Vec::from_iter(settled(zones, anchor, |_| {}).iter().map(|id| zones.as_bytes()[*id as usize - 1]));
+        found.sort_unstable();
+        String::from_utf8(found).unwrap()
+    };
+    assert_eq!(zones_of("aabcd", Anchor::Zones), "aab");
+    assert_eq!(zones_of("aaabb", Anchor::Zones), "aab");
+    assert_eq!(zones_of("aabt", Anchor::Zones), "abt");
+    assert_eq!(zones_of("aabc", Anchor::Nothing), "abc");
+
+    // Within a zone, replicas still move to lighter nodes.
+    assert!(settled("aaba", Anchor::Zones, |_| {}).contains(&4));
+    for zones in ["aaba", "aabt", "abcd", "----"] {
+        assert_eq!(settled(zones, Anchor::Nodes, |_| {}), [1, 2, 3], "{zones}");
+    }
+}
+
+#[test]
+fn a_repair_keeps_the_zones_if_it_can_and_is_undone_otherwise() {
+    let kill = |node| move |model: &mut Model| model.node(node).health = Health::Dead;
+    assert_eq!(settled("aabca", Anchor::Zones, kill(2)), [1, 3, 5]);
+    assert!(settled("aabca", Anchor::Nothing, kill(2)).contains(&4));
+    assert_eq!(settled("abcdc", Anchor::Nodes, kill(3)), [1, 2, 5]);
+
+    let mut model = Model::new("aabc", 0);
+    model.add(Mode::Strong, &[1, 3, 4], 0, 0).extension.displaced.insert(NodeId(2), NodeId(4));
+    assert_eq!((model.settle(), model.members(0)), (1, vec![1, 2, 3]));
+}
+
+#[test]
+fn the_home_zone_keeps_the_majority_of_the_voters() {
+    let home = "a".parse().ok();
+    for (zones, dead, expected) in [
+        ("aabcd", None, &[1, 2, 3][..]),
+        ("aabcda", None, &[1, 2, 3, 4, 6]),
+        ("aabcda", Some(2), &[1, 3, 6]),
+        ("aabcd", Some(2), &[1, 3, 4, 5]),
+    ] {
+        let mut model = Model::new(zones, 0);
+        dead.iter().for_each(|node| model.node(*node).health = Health::Dead);
+        let current = BTreeSet::from_iter(ids(&[1, 2, 3]));
+        let voters = choose_voters(&model.facts.nodes, &current, NodeId(1), &ids(dead.as_slice()), home.as_ref());
+        assert_eq!(Vec::from_iter(voters), ids(expected), "{zones}");
+    }
 }
 
 #[test]
@@ -295,7 +360,8 @@ fn voters_spread_over_zones_and_then_stay() {
         let mut model = Model::new(zones, 0);
         away.iter().for_each(|node| model.node(*node).health = Health::Silent);
         for current in [current, expected] {
-            let voters = choose_voters(&model.facts.nodes, &BTreeSet::from_iter(ids(current)), NodeId(1), &ids(away));
+            let voters =
+                choose_voters(&model.facts.nodes, &BTreeSet::from_iter(ids(current)), NodeId(1), &ids(away), None);
             assert_eq!(Vec::from_iter(voters), ids(expected), "{zones}");
         }
     }
@@ -334,7 +400,7 @@ fn drained_and_dead_nodes_give_up_their_votes() {
         }
         let nodes = &model.facts.nodes;
         let away = Vec::from_iter(nodes.keys().copied().filter(|id| nodes[id].is_silent()));
-        let voters = choose_voters(nodes, &nodes.keys().copied().collect(), NodeId(1), &away);
+        let voters = choose_voters(nodes, &nodes.keys().copied().collect(), NodeId(1), &away, None);
         assert_eq!(Vec::from_iter(voters), ids(expected), "{states}");
     }
 }

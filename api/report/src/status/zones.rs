@@ -39,6 +39,9 @@ impl Report {
                 ));
             }
         }
+        // With two zones, one of them has the majority anyway.
+        let can_spread = zones.len() + nodes.iter().filter(|node| node.site.zone.is_none()).count() > 2
+            && nodes.iter().all(|node| node.silent_ms.is_none());
         for (name, inside) in zones {
             let zone = self.loss_of(name, inside, nodes);
             for (names, harm) in
@@ -47,6 +50,12 @@ impl Report {
                 self.notes.extend(
                     (!names.is_empty()).then(|| format!("the loss of zone {name} {harm} {}", some_of(names))),
                 );
+            }
+            if can_spread && zone.nodes.len() > 1 && !zone.would_stop.is_empty() {
+                self.notes.push(format!(
+                    "zone {name} keeps its majority, so it can work while it is cut off; to survive its loss instead: \
+                     duet ns place --all --spread"
+                ));
             }
             self.zones.push(zone);
         }

@@ -17,7 +17,10 @@ use super::{
     Goal, Plan, check, checked_members, counters, invalid, placement, predecessor, refuse_system, safeguards,
     settings, user_namespaces,
 };
-use crate::catalog::{Base, Counters, Entry, Extension, Key, NamespaceRecord, Reservation, Restored, View};
+use crate::{
+    catalog::{Base, Counters, Entry, Extension, Key, NamespaceRecord, Reservation, Restored, View},
+    placement::Anchor,
+};
 
 /// The time by which the lock tokens of a replaced namespace may be ahead of this clock, in milliseconds.
 const OVERLAP_MS: u64 = 2000;
@@ -83,7 +86,7 @@ pub(crate) fn check_time(saved_ms: u64, last: Hlc, now_ms: u64) -> Result<(), Er
     }
 }
 
-/// Chooses the members. If the namespace replaces one with fixed members, it gets those.
+/// Chooses the members. If the namespace replaces one with fixed or anchored members, it gets those.
 pub(crate) fn place(
     view: &View,
     name: &NamespaceName,
@@ -93,8 +96,8 @@ pub(crate) fn place(
 ) -> Result<Vec<NodeId>, Error> {
     refuse_system(name)?;
     safeguards::check_unprotected(view, name)?;
-    if let Some(fixed) = fixed(view, name) {
-        return Ok(fixed.target().to_vec());
+    if let Some(replaced) = fixed(view, name).or_else(|| anchored(view, name, away)) {
+        return Ok(replaced.target().to_vec());
     }
     let mut view = view.clone();
     staged.iter().for_each(|(node, count)| *view.replica_counts.entry(*node).or_default() += *count as usize);
@@ -104,6 +107,16 @@ pub(crate) fn place(
 
 fn fixed<'a>(view: &'a View, name: &NamespaceName) -> Option<&'a NamespaceRecord> {
     view.namespace(name).map(|entry| &*entry.record).filter(|record| !view.settings_of(record.id).automatic)
+}
+
+/// Returns the namespace with a name if its programs rely on its nodes or zones, and a majority of its members can take a restore.
+fn anchored<'a>(view: &'a View, name: &NamespaceName, away: &[NodeId]) -> Option<&'a NamespaceRecord> {
+    let record = &*view.namespace(name)?.record;
+    let members = Vec::from_iter(record.target().iter().map(|node| view.placement_of(*node)));
+    let is_anchored = Anchor::of(view.settings_of(record.id)).holds(members.iter().map(|member| &member.site));
+    let can_take = members.iter().all(|member| member.phase == NodePhase::Serving)
+        && 2 * record.target().iter().filter(|node| !away.contains(node)).count() > members.len();
+    (is_anchored && can_take).then_some(record)
 }
 
 /// Returns a revision above all that the saved namespace, and those with the new name, may have given out.
@@ -185,6 +198,7 @@ fn restored_settings(view: &View, new: &Publication) -> NamespaceSettings {
         protected: present.protected,
         deferred: present.deferred,
         one_copy: false,
+        spread: present.spread,
         leader_zone: present.leader_zone.or(saved.leader_zone),
         automatic: saved.automatic,
         compact_to: saved.compact_to,

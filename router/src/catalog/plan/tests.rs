@@ -359,6 +359,20 @@ fn members_that_are_away_are_chosen_last() {
 }
 
 #[test]
+fn a_restore_keeps_the_nodes_of_a_namespace_that_defers() {
+    let mut store = Store::founded();
+    store.admin(&create_on("stock", Some(2), &[])).unwrap();
+    let stock = name("stock").unwrap();
+    let placed = |store: &Store, away| restore::place(&store.view(), &stock, 2, &Default::default(), &nodes(away));
+    assert_eq!(placed(&store, &[]), Ok(nodes(&[1, 3])));
+
+    let patch = duet_proto::SettingsPatch { deferred: Some(true), ..Default::default() };
+    store.admin(&Admin::ChangeSettings { name: stock.clone(), patch: patch.into() }).unwrap();
+    assert_eq!(placed(&store, &[]), Ok(nodes(&[1, 2])));
+    assert_eq!(placed(&store, &[2]), Ok(nodes(&[1, 3])), "a restore must work without a lost majority");
+}
+
+#[test]
 fn a_node_cannot_leave_while_a_namespace_is_placed_on_it() {
     let mut store = Store::founded();
     let view = store.view();

@@ -103,7 +103,7 @@ pub use modes::{run_choices, run_late_merge, run_missed_switches};
 pub use old_levels::run_old_level;
 pub use operators::{run_recovery_under_faults, run_repair_under_faults, run_restore_under_faults};
 pub use pasts::run_pasts;
-pub use placement::{run_dead_node, run_large_cluster, run_removals, run_return, run_two_sites};
+pub use placement::{run_dead_node, run_further_shops, run_large_cluster, run_removals, run_return, run_two_sites};
 pub use plan::{Fault, Plan};
 pub use product::{Events, Feature, ProductPlan, run_product};
 pub use rejoining::run_rejoining;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use duet_client::{Admin, Balance, Client, NewNamespace, NodeShare};
+use duet_client::{Admin, Balance, Client, NewNamespace, NodeShare, SettingsChange};
 use duet_proto::{Mode, NodeId, Phase, Role};
 use duet_routing::Routed;
 use tokio::time::{Instant, sleep};
@@ -195,6 +195,49 @@ pub fn run_two_sites(seed: u64) -> Result<(), Finding> {
         run.reads_all().await?;
         run.world.cut(&[2, 5], false, false);
         at_rest(&run.admin, |balance| lead(balance, [2, 5])).await?;
+        run.finish().await
+    })
+}
+
+/// Lets two more shops join an office with one shop, and cuts the office off. Then lets the namespaces spread.
+///
+/// # Errors
+/// If a replica moves without the operator, or the office cannot work alone.
+pub fn run_further_shops(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    simulate(seed, async {
+        let mut run = Run::start(seed, 3, "aabcd", planted).await?;
+        run.create("stock", NewNamespace::strong()).await?;
+        run.admin.change_settings("stock", SettingsChange::default().deferred(true)).await.map_err(text)?;
+        run.create("orders", NewNamespace::strong()).await?;
+        run.create("carts", NewNamespace::eventual()).await?;
+
+        // New nodes get replicas after ten seconds.
+        run.grow(4).await?;
+        run.grow(5).await?;
+        sleep(2 * DEAD_AFTER).await;
+        at_rest(&run.admin, |balance| balance.nodes.len() == 5).await?;
+        for name in &run.names {
+            check(run.members(name).await? == [1, 2, 3], &format!("a new shop has taken a replica of {name}"))?;
+        }
+
+        // All shops are gone, as if the line of the office had failed.
+        (3..=5).for_each(|shop| _ = run.world.crash(shop));
+        let stock = run.client.namespace("stock").map_err(text)?;
+        let work = async || {
+            stock.put("tea", "5").await?;
+            run.admin.change_settings("orders", SettingsChange::default().pinned(true)).await
+        };
+        until(async || work().await.map_err(|error| format!("the office cannot work alone: {error}"))).await?;
+        for shop in 3..=5 {
+            run.world.boot(shop).await?;
+        }
+
+        for name in &run.names {
+            let spread = async || run.admin.change_settings(name, SettingsChange::default().spread(true)).await;
+            until(async || spread().await.map_err(text)).await?;
+        }
+        let in_office = |balance: &Balance| share(balance, 1).replicas + share(balance, 2).replicas;
+        at_rest(&run.admin, |balance| in_office(balance) <= 3 && voters(balance).len() == 5).await?;
         run.finish().await
     })
 }

@@ -96,6 +96,8 @@ planted! {
     a_revoked_key_that_renews: invitations, Router::RevokedKeysRenew, ["revoked key"];
     a_repair_that_drops_late_writes: repair_after_switch, Router::OwedReplicaRemoved, ["is lost"];
     a_driver_that_gives_up_writes: dead_node, Router::DeadMembersForgotten, ["is lost"];
+    a_shop_that_takes_a_replica: further_shops, Router::NewZonesTakeReplicas, ["a new shop has taken"];
+    a_shop_that_takes_a_vote: further_shops, Router::NewZonesTakeVotes, ["the office cannot work alone"];
     a_driver_that_moves_fixed_members: dead_node, Router::FixedMembersMove, ["fixed members have moved"];
     a_voter_that_is_removed: removals, Router::RemovedWithVote, ["lost its majority"];
     a_return_with_the_old_replica: returning_node, Router::ReturnsWithOldReplica, ["has returned reads"];
@@ -174,6 +176,7 @@ planted! {
     a_holder_that_misses_its_loss: locks_beside_data, WayIn::LocksUnwatched, ["has not noticed"];
     a_list_of_one_page: lists, WayIn::ListsHaveOnePage, ["the list"];
     a_size_that_follows_no_change: lists, WayIn::SizesStand, ["has the size"];
+    a_count_of_several_moments: lists, Router::CountsInPages, ["has never had the size"];
     a_count_that_follows_no_change: lists, WayIn::CountsStand, ["has the size", "counts"];
     an_http_write_that_runs_again: http, WayIn::HttpRepeatsWrites, ["the additions"];
     a_key_on_a_node_without_the_secret: joining_node, Router::Gate(Gate::KeysWithoutSecret), ["has run twice"];

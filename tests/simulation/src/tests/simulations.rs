@@ -123,6 +123,7 @@ simulations! {
     dead_node, first 1, all 4: |seed, bug| sim::run_dead_node(seed, bug).map(scripted), [];
     removals, first 1, all 6: |seed, bug| sim::run_removals(seed, bug).map(scripted), [];
     returning_node: |seed, bug| sim::run_return(seed, bug).map(scripted), [];
+    further_shops, first 1, all 4: |seed, bug| sim::run_further_shops(seed, bug).map(scripted), [];
     two_sites, first 1, all 4: |seed, _| sim::run_two_sites(seed).map(scripted), [];
     growth, all 2: |seed, _| sim::run_large_cluster(seed, 12).map(scripted), [];
     sixty_four_nodes, all 1: |seed, _| sim::run_large_cluster(seed, 64).map(scripted), [];
