@@ -1,4 +1,4 @@
-//! Writes to eventual namespaces whose callers did not wait for the answer, and the writes that
+//! Writes whose callers did not wait for the answer, and the writes that
 //! follow them.
 
 use std::{
@@ -129,4 +129,30 @@ async fn an_abandoned_field_or_delete_of_a_range_undoes_no_later_write() {
         let [old, new] = fake.windows()[..] else { panic!("two writes were sent") };
         assert!(old.before < Hlc::MAX && new.after >= old.before, "{old:?} {new:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_strong_write_fences_an_abandoned_one_of_its_key() {
+    let mut fake = Fake::new(1, |_, request| match request.attempt.map(|attempt| attempt.sequence) {
+        Some(1) => {
+            let Act::Answer(answer) = written(1) else { panic!("a write has an answer") };
+            Act::Late(Duration::from_millis(200), answer)
+        }
+        Some(2) => Act::Silence,
+        _ => written(2),
+    });
+    let orders = fake.orders().await;
+
+    // While an older write runs, a write is abandoned. Only the next write of its key waits.
+    let later = async {
+        abandon(&orders, vec![1]).await;
+        orders.put("other", "new").await.unwrap();
+        orders.put("k", "new").await.unwrap();
+    };
+    let (older, ()) = tokio::join!(biased; orders.put("older", "v"), later);
+    older.unwrap();
+
+    let attempts = fake.requests().into_iter().filter_map(|(_, request)| request.attempt);
+    let numbers = Vec::from_iter(attempts.map(|attempt| (attempt.sequence, attempt.answered_below)));
+    assert_eq!(numbers, [(1, 1), (2, 1), (3, 1), (4, 4)]);
 }

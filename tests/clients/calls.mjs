@@ -53,6 +53,23 @@ test("a refused put fails alone", async (t) => {
   assert.deepEqual(outcomes.map(({ value, reason }) => value ?? reason.code), ["own", "own", "permission_denied", "own"]);
 });
 
+test("the next write of a key waits until it fences an aborted one", async (t) => {
+  const node = await mock(t, (request) => request.body === "new" && request.answer("", STRONG));
+  const stock = new Client(node.url, PATIENT).namespace("stock");
+  const abort = new AbortController();
+  const older = stock.put("older", "old");
+  await eventually(() => node.requests.length === 1);
+  const aborted = assert.rejects(stock.put("k", "old", { signal: abort.signal }));
+  await eventually(() => node.requests.length === 2);
+
+  abort.abort();
+  const next = stock.put("k", "new");
+  await stock.put("other", "new");
+  node.requests[0].answer("", STRONG);
+  await Promise.all([older, aborted, next]);
+  assert.deepEqual([node.requests[3].query.key, node.requests[3].headers["duet-attempt"]], ["k", "4 4 1.1.1"]);
+});
+
 test("puts share no request in an eventual namespace", async (t) => {
   const node = await mock(t, eventual((request) => request.answer("", { etag: `"${request.query.key}"` })));
   const keys = ["a", "b", "c", "d"];

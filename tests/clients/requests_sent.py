@@ -573,6 +573,24 @@ class SharedPuts(MockTest):
         *allowed, denied = self.gather("abcdefs")
         self.assertEqual([set(allowed), denied.code], [{"own"}, "permission_denied"])
 
+    def test_the_next_write_of_a_key_waits_until_it_fences_a_cancelled_one(self):
+        async def write():
+            puts = [asyncio.create_task(self.data.wrapped.put(key, "old")) for key in "ak"]
+            await asyncio.to_thread(until, lambda: len(self.node.requests) == 2)
+            puts[1].cancel()
+            await asyncio.wait([puts[1]])
+            await self.data.wrapped.put("other", "new")
+            with self.assertRaises(DuetError):
+                await self.data.wrapped.tuned(timeout=SHORT).put("k", "new")
+
+            puts[0].cancel()
+            await asyncio.wait([puts[0]])
+            await self.data.wrapped.put("k", "new")
+
+        self.node.usual = lambda it: it.hang() if it.body == b"old" else self.answer(it)
+        Awaited.resolve(write())
+        self.assertEqual([len(self.node.requests), self.last.headers["duet-attempt"]], [4, "4 4 1.1.1"])
+
     def test_no_write_overtakes_a_cancelled_put(self):
         async def write():
             puts = [asyncio.create_task(self.data.wrapped.put(key, "old")) for key in "abcdef"]

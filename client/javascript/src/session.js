@@ -1,5 +1,6 @@
 // The state of a client in one namespace.
 
+import { toByteString } from "./encoding.js";
 import { Outbox } from "./outbox.js";
 import { Slots } from "./slots.js";
 import { UnsettledWrites, unansweredTokens } from "./unsettled.js";
@@ -36,6 +37,8 @@ class Writes {
   #last = 0;
   /** @type {Set<number>} In ascending order. */
   #open = new Set();
+  /** @type {Map<number, Effect>} The writes that their callers have left without a certain outcome. */
+  #abandoned = new Map();
 
   /** Returns the number of a new write. */
   begin() {
@@ -46,6 +49,29 @@ class Writes {
   /** @param {number} number */
   end(number) {
     this.#open.delete(number);
+  }
+
+  /**
+   * @param {number} number
+   * @param {Effect} effect
+   */
+  abandon(number, effect) {
+    if (!effect.commutes) this.#abandoned.set(number, effect);
+  }
+
+  /**
+   * Returns whether a late copy could follow a write. A write fences only the numbers below the oldest open one.
+   * @param {Effect} effect
+   */
+  couldBeUndone({ keys, prefixes = [] }) {
+    if (this.#abandoned.size === 0) return false;
+
+    const [oldest = Infinity] = this.#open;
+    for (const number of this.#abandoned.keys()) if (number < oldest) this.#abandoned.delete(number);
+    const own = new Set(keys.map(toByteString));
+    /** @param {Effect} late */
+    const overlaps = (late) => prefixes.length > 0 || late.prefixes?.length || late.keys.some((key) => own.has(toByteString(key)));
+    return this.#abandoned.values().some(overlaps);
   }
 
   /**

@@ -25,6 +25,16 @@ declare class Writes {
     /** @param {number} number */
     end(number: number): void;
     /**
+     * @param {number} number
+     * @param {Effect} effect
+     */
+    abandon(number: number, effect: Effect): void;
+    /**
+     * Returns whether a late copy could follow a write. A write fences only the numbers below the oldest open one.
+     * @param {Effect} effect
+     */
+    couldBeUndone({ keys, prefixes }: Effect): boolean;
+    /**
      * Returns the headers with which a write runs at most once.
      * @param {number} number
      * @param {string} position

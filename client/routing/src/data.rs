@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duet_proto::{
-    Age, Answer, Consistency, DataRequest, Error, Freshness, Hlc, Mode, Mutation, NamespaceId, NodeId, Op, Outcome,
-    RequestOptions, Response, TypedAction, WatchPosition, WatchStart, WriteId,
+    Action, Age, Answer, Class, Consistency, DataRequest, Error, Freshness, Hlc, Mode, Mutation, NamespaceId, NodeId,
+    Op, Outcome, RequestOptions, Response, TypedAction, WatchPosition, WatchStart, WriteId,
     deferred::{Defer, Intent},
 };
 use duet_transport::BoxFuture;
@@ -21,6 +21,7 @@ use crate::{
     connection::NodeConnection,
     deferring,
     large::{large_write, time_for},
+    overtaking::{self, OpenWrite},
     past,
     plan::{RequestPlan, written_keys},
     run::{NodeAnswer, RequestPolicy, RequestRun},
@@ -97,6 +98,15 @@ pub(crate) async fn run(
         }
     }
 
+    let is_guarded = namespace.options.session && policy.write && namespace.mode() == Some(Mode::Strong);
+    let compared = if is_guarded && overwritten.is_empty() { overtaking::keys_of(&op) } else { Vec::new() };
+    let keys = if compared.is_empty() { &overwritten } else { &compared };
+    if is_guarded && overtaking::must_wait(&namespace.state, keys) {
+        Box::pin(overtaking::wait(namespace, keys, &policy)).await?;
+    }
+    let open =
+        OpenWrite { namespace: &namespace.state, keys: if is_guarded && !only_adds(&op) { keys } else { &[] } };
+
     let mut run = {
         let session = (namespace.options.exactly_once && !op.is_idempotent()).then_some(cluster.session);
         let mut request = new_request(namespace, op, options);
@@ -113,9 +123,13 @@ pub(crate) async fn run(
                 Box::pin(restart_at_new_position(cluster, &mut run, floor, round)).await;
                 round += 1;
             }
-            result => break run.or_fallback(result).inspect_err(|error| learn_of_loss(namespace, error))?,
+            result => break run.or_fallback(result),
         }
     };
+    if !answered.as_ref().is_err_and(|error| error.class() == Class::Unknown) {
+        open.settle();
+    }
+    let answered = answered.inspect_err(|error| learn_of_loss(namespace, error))?;
 
     let Response::Data(mut answer) = answered.response else { return Err(answered.unexpected()) };
     if run.went_back(&answer.meta) {
@@ -336,6 +350,11 @@ fn learn_of_loss(namespace: &NamespaceHandle, error: &ClientError) {
     if let Some(Error::SessionRewound { kept }) = error.cluster() {
         namespace.state.with(|state| state.seen.rewind(kept));
     }
+}
+
+/// Returns whether a write only adds to numbers, and so cannot undo a later one.
+fn only_adds(op: &Op) -> bool {
+    matches!(op, Op::Batch { actions } if actions.iter().all(|action| matches!(action, Action::Typed(TypedAction::Add(..)))))
 }
 
 fn is_plain_read(request: &DataRequest) -> bool {

@@ -27,6 +27,7 @@ mod handle;
 mod large;
 mod local;
 mod options;
+mod overtaking;
 mod past;
 mod plan;
 mod pool;

@@ -8,7 +8,10 @@ use duet_proto::{
 };
 use parking_lot::Mutex;
 
-use crate::{Options, room::NamespaceRoom, seen::SeenTokens, token::SessionToken, unsettled::UnsettledWrites};
+use crate::{
+    Options, overtaking::AbandonedWrites, room::NamespaceRoom, seen::SeenTokens, token::SessionToken,
+    unsettled::UnsettledWrites,
+};
 
 /// The state of a namespace, shared by all handles of it.
 #[derive(Debug)]
@@ -98,8 +101,9 @@ impl SharedNamespace {
 /// Invariants: each number is used once; `answered_below` never passes a write that still waits.
 #[derive(Debug, Default)]
 pub(crate) struct SequenceWindow {
-    last: u64,
+    pub(crate) last: u64,
     waiting: BTreeSet<u64>,
+    pub(crate) abandoned: AbandonedWrites,
 }
 
 impl SequenceWindow {

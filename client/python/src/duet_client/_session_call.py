@@ -9,6 +9,7 @@ from ._messages import Response
 from ._nodes import Nodes, Queue, Route, SharedNamespace
 from ._session import Session, Tokens, tokens_in
 from ._tuning import Tuning
+from ._unsettled import Footprint
 from ._writes import NO_POSITION, Numbers
 
 _HEADER_BYTES = 7000
@@ -42,18 +43,26 @@ class SessionCall(Call):
         """The time that an unnumbered write may take to get its stamp."""
 
     def run(self) -> Operation[Response]:
+        is_settled = False
         try:
-            return (yield from super().run())
+            response = yield from super().run()
+            is_settled = True
+            return response
+        except DuetError as error:
+            is_settled = error.kind != "unknown"
+            raise
         finally:
             if self._numbers:
-                self._numbers.end(self._number)
+                footprint = self._request.footprint
+                may_undo = not is_settled and self._position and footprint and not footprint.commutes
+                self._numbers.end(self._number, footprint if may_undo else None)
 
     def _attempt(self) -> Operation[Attempt]:
         footprint = self._request.footprint
         if self._request.stream and self._route.has_bad_gateway:
             yield from self._await_proxy()
         if footprint and not self.sent:
-            yield from self._await_abandoned_writes()
+            yield from self._await_abandoned_writes(footprint)
         if footprint and (earlier := self._session.unsettled.limit(footprint)):
             yield from self._await_earlier_writes(earlier)
 
@@ -99,11 +108,17 @@ class SessionCall(Call):
             if error.is_passing:
                 raise
 
-    def _await_abandoned_writes(self) -> Operation[None]:
-        for ended in self._writes.numbers.get().abandoned():
+    def _await_abandoned_writes(self, footprint: Footprint) -> Operation[None]:
+        """Waits until no numbered write whose caller has left can run after this one."""
+        numbers = self._writes.numbers.get()
+        for ended in numbers.abandoned():
             yield Wait(ended, self._last_start)
             if not ended.is_set:
                 raise timed_out("a cancelled write of this client may still run")
+        while numbers.could_be_undone(footprint):
+            if time.monotonic() >= self._last_start:
+                raise timed_out("an earlier write of this key may still run")
+            yield pause(0.005)
 
     def _await_earlier_writes(self, limit: int) -> Operation[None]:
         """Waits until no unsettled write of the same keys can run. The node would wait too, but within one attempt's time."""

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from ._effects import Signal
 from ._forks import Owner, PerProcess
+from ._unsettled import Footprint
 
 NO_POSITION = "0.0.0"
 """A node refuses a write with this position. The refusal tells the true position and the cluster's time."""
@@ -19,6 +20,8 @@ class Numbers:
         self._last = 0
         self._open: dict[int, None] = {}
         """The writes that have not ended, in ascending order."""
+        self._unknown: list[tuple[int, Footprint]] = []
+        """The writes that have ended without a certain outcome, while an older one is open."""
         self._abandoned: set[Signal] = set()
         self._lock = threading.Lock()
         self._owner = Owner()
@@ -30,11 +33,23 @@ class Numbers:
             self._open[self._last] = None
             return self._last
 
-    def end(self, number: int) -> None:
+    def end(self, number: int, unknown: Footprint | None) -> None:
+        """Ends a write. `unknown` has its keys if it may still run."""
         # A forked child gets here when it drops a request of its parent.
         if self._owner.is_this_process:
             with self._lock:
                 del self._open[number]
+                if unknown:
+                    self._unknown.append((number, unknown))
+
+    def could_be_undone(self, write: Footprint) -> bool:
+        """Returns whether a late copy could follow a write. A write fences only the numbers below the oldest open one."""
+        if not self._unknown:
+            return False
+        with self._lock:
+            oldest = next(iter(self._open), self._last + 1)
+            self._unknown = [(number, keys) for number, keys in self._unknown if number > oldest]
+            return any(late.prefixes or write.prefixes or set(late.keys) & set(write.keys) for _, late in self._unknown)
 
     def abandon(self, ended: Signal) -> None:
         """Notes a write whose caller has left, and that continues until the signal. No later write may overtake it."""
