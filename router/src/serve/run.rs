@@ -10,7 +10,8 @@ use duet_store::stages;
 use tokio::time::Instant;
 
 use super::{
-    Serving, conflicts, freshness, locate::Located, past, reservations, sessions, storage, wait::Awaited, watch,
+    Serving, conflicts, freshness, locate::Located, past, reservations, sessions, storage, store_wait::StoreWait,
+    wait::Awaited, watch,
 };
 use crate::{
     catalog::{NamespaceRecord, View},
@@ -94,7 +95,7 @@ pub(super) async fn request(
     };
 
     if matches!(&answer.outcome, Outcome::Listed(page) if page.rest.is_some()) && record.mode == Mode::Strong {
-        Box::pin(complete_count(serving, id, request, &mut answer.outcome)).await?;
+        Box::pin(complete_count(serving, record, request, &mut answer, deadline)).await?;
     }
 
     // The next epoch uses the same records, so a read may have seen its writes. Only strong replicas
@@ -134,26 +135,41 @@ async fn answer(
     }
 }
 
-/// Replaces the first page of a count by the whole count. The driver has made sure that the store is new enough.
+/// Replaces the first page of a count by the whole count.
 ///
 /// Each further page would show another moment, so the sum could be a number that the range has never had.
 async fn complete_count(
     serving: &Serving,
-    id: EpochId,
+    record: &NamespaceRecord,
     request: &DataRequest,
-    first_page: &mut Outcome,
+    answer: &mut Answer,
+    deadline: Instant,
 ) -> Result<(), Error> {
-    planted_bug!(serving.cluster, CountsInPages, return Ok(()));
+    let cluster = &*serving.cluster;
+    planted_bug!(cluster, CountsInPages, return Ok(()));
     let op = copy_for_engine(request, None).op;
     // A client that asks for small pages wants only the beginning of the range.
     let is_limited = matches!(&op, Op::List(scan) if scan.limit.entries < limits::SCAN_ENTRIES);
-    if op.is_count()
-        && !is_limited
-        && !request.options.with_deferred
-        && let Some((_, whole)) =
-            storage::long_read(serving, id.namespace, move |strong| strong.present_count(id, op)).await?
+    if !op.is_count() || is_limited || request.options.with_deferred {
+        return Ok(());
+    }
+
+    // The first page may have seen changes that the driver has only in memory.
+    let node = cluster.config.me;
+    let stored = || cluster.strong.state(record.id, record.epoch).map_err(|error| error.at(node));
+    let mut wait = StoreWait::new(cluster, record);
+    while stored()?.is_some_and(|state| state.applied.index < answer.meta.position) {
+        if Instant::now() >= deadline {
+            return Err(Error::Unavailable { node, why: "its store lacks the latest changes".into() });
+        }
+        wait.next().await;
+    }
+
+    let id = EpochId { namespace: record.id, epoch: record.epoch };
+    if let Some((_, whole)) =
+        storage::long_read(serving, record.id, move |strong| strong.present_count(id, op)).await?
     {
-        *first_page = whole;
+        answer.outcome = whole;
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duet_client::{KeyRange, List, Listed, Namespace, NewNamespace, Retention};
-use duet_proto::Mode;
+use duet_proto::{Mode, portion::Shrunk};
 use futures::TryStreamExt;
 use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
@@ -23,6 +23,7 @@ type Line = (Vec<u8>, &'static str);
 /// # Errors
 /// If a list differs from the model.
 pub fn run_lists(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
+    let _small = Shrunk::by(seed);
     simulate(seed, async {
         let mut run = Run::start(seed, 3, "", planted).await?;
         run.create("files", NewNamespace::strong()).await?;
