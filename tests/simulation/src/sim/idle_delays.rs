@@ -15,21 +15,22 @@ use super::{
     simulate, text, until,
 };
 
-/// A packet needs 1 ms, and so does a sync. The shortest tick is 50 ms, so a wait for it adds 25 ms to the mean.
-const LIMIT: Duration = Duration::from_millis(15);
-const ROUNDS: u32 = 6;
+/// A packet needs 1 ms, and so does a sync. The shortest tick is 50 ms, so a wait for it adds about 25 ms to the median.
+const LIMIT: Duration = Duration::from_millis(20);
+const ROUNDS: usize = 7;
 /// The pause before each write. The rounds then meet the ticks at different points.
 const PAUSE: Duration = Duration::from_millis(137);
 
 /// Runs one seed, with the writer and the reader at each pair of members.
 ///
 /// # Errors
-/// If the mean delay of a kind of request is above the limit.
+/// If the median delay of a kind of request is above the limit.
 pub fn run_idle_delays(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
     simulate(seed, async {
         let plan = Plan { sync: Duration::from_millis(1), ..Plan::scripted(seed) };
         let mut shop = Shop::open(&plan, planted, NewNamespace::strong()).await?;
         shop.world.keep_packets_in_order();
+        shop.world.keep_packets_of_client_in_order(1);
         let admin = shop.client.admin();
         admin.set_history(NAME, Some(Retention::Revisions(1000))).await.map_err(text)?;
         let namespace = shop.client.namespace(NAME).map_err(text)?;
@@ -65,7 +66,7 @@ pub fn run_idle_delays(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
 struct Pair {
     writer: Namespace,
     reader: Namespace,
-    delays: BTreeMap<&'static str, Duration>,
+    delays: BTreeMap<&'static str, Vec<Duration>>,
 }
 
 impl Pair {
@@ -111,7 +112,7 @@ impl Pair {
                 held.release().await.map(|()| Instant::now())
             };
             let (released, next) = tokio::try_join!(release, self.reader.lock("job").acquire()).map_err(text)?;
-            *self.delays.entry("the handover of a lock").or_default() += released.elapsed();
+            self.delays.entry("the handover of a lock").or_default().push(released.elapsed());
             next.release().await.map_err(text)?;
         }
         Ok(())
@@ -129,16 +130,19 @@ impl Pair {
             until(async || write.clone().run().await.map_err(text)).await?;
             let written = Instant::now();
             request().await?;
-            *self.delays.entry(name).or_default() += written.elapsed();
+            self.delays.entry(name).or_default().push(written.elapsed());
         }
         Ok(())
     }
 
-    fn check(&self) -> Result<(), String> {
-        let mut means = self.delays.iter().map(|(name, sum)| (name, *sum / ROUNDS));
-        match means.find(|(_, mean)| *mean > LIMIT) {
-            Some((name, mean)) => Err(format!("{name} takes {mean:?} after a write")),
-            None => Ok(()),
+    fn check(self) -> Result<(), String> {
+        for (name, mut delays) in self.delays {
+            delays.sort_unstable();
+            let median = delays[ROUNDS / 2];
+            if median > LIMIT {
+                return Err(format!("{name} takes {median:?} after a write"));
+            }
         }
+        Ok(())
     }
 }

@@ -437,6 +437,14 @@ impl World {
         self.set_links(&World::ORDERED_LINK);
     }
 
+    /// Does the same between a client and the nodes.
+    pub(super) fn keep_packets_of_client_in_order(&self, client: u32) {
+        for node in self.machines.keys().map(|node| address(*node).ip()) {
+            self.net.set_link(client_address(client), node, Some(World::ORDERED_LINK));
+            self.net.set_link(node, client_address(client), Some(World::ORDERED_LINK));
+        }
+    }
+
     /// Sets the links from all other nodes to one. `None` makes them as fast as the others.
     pub(super) fn set_links_to(&self, node: u32, link: Option<&Link>) {
         for from in self.machines.keys() {
