@@ -43,9 +43,9 @@ impl Anchor {
         };
         let leaves_other_zone = to.is_some() && from.is_some_and(|from| from.zone.as_ref() != Some(home));
         // A tie-breaker exists to end the majority of a zone.
-        let keeps_majority =
-            to.is_some_and(|to| to.tie_breaker) || majority_zone(others.iter().copied().chain(to)) == Some(home);
-        keeps_majority && !leaves_other_zone
+        let after = others.iter().copied().chain(to);
+        let may_change = after.clone().any(|site| site.tie_breaker) || majority_zone(after) == Some(home);
+        may_change && !leaves_other_zone
     }
 }
 

@@ -269,6 +269,7 @@ fn a_zone_keeps_its_majority_and_a_namespace_that_defers_keeps_its_nodes() {
     assert_eq!(zones_of("aabcd", Anchor::Zones), "aab");
     assert_eq!(zones_of("aaabb", Anchor::Zones), "aab");
     assert_eq!(zones_of("aabt", Anchor::Zones), "abt");
+    assert_eq!(zones_of("aatb", Anchor::Zones), "abt");
     assert_eq!(zones_of("aabc", Anchor::Nothing), "abc");
 
     // Within a zone, replicas still move to lighter nodes.
