@@ -83,7 +83,9 @@ pub use latencies::DiskLatencies;
 pub use page::scan_page;
 pub use pause::{Pause, pausable};
 pub use prefetch::{prefetch, prefetch_later, prefetch_soon, read_ahead};
-pub use records::{Found, Overlay, Records, count_first, count_plain, plain_records, records, records_reverse};
+pub use records::{
+    Found, Overlay, Records, count_first, count_plain, count_plain_with, plain_records, records, records_reverse,
+};
 pub use store::{FamilyTables, Level, RowRange, Scan, Snapshot, Store, StoreStats, Tables, View, Visitor};
 pub use table::{
     ReadError, SideCache, Table, Tallies, Tally, exact_size, live_size, put_size, read_record, recount, stored_size,

@@ -5,7 +5,7 @@ use std::{cmp::Ordering, collections::BTreeMap, iter::Peekable};
 use bytes::Bytes;
 use duet_proto::{KeyRange, NamespaceId, Record, RecordError, row};
 
-use crate::{Count, Family, Scan, StoreError, View, layout};
+use crate::{Count, Counts, Family, Scan, StoreError, View, layout};
 
 /// Records that differ from those in the store. `None` means that the key has no record.
 pub type Overlay = BTreeMap<Bytes, Option<Record>>;
@@ -65,12 +65,35 @@ pub fn plain_records<'a>(
 /// # Errors
 /// If the store cannot be read.
 pub fn count_plain(view: &dyn View, namespace: NamespaceId, range: &KeyRange) -> Result<u64, StoreError> {
-    let count_first = |range: &KeyRange, most| count_first(view, namespace, range, most);
-    let count = |part| match view.counts() {
-        Some(counts) => counts.count(namespace, &part, u64::MAX, count_first),
-        None => count_first(&part, u64::MAX),
-    };
-    row::plain_parts(range).map(|part| Ok(count(part)?.found)).sum()
+    let known = |_: &KeyRange| Some((view.counts()?, namespace));
+    let count_first = |part: &KeyRange, most| count_first(view, namespace, part, most);
+    Ok(count_plain_with(range, u64::MAX, known, count_first)?.found)
+}
+
+/// Counts the next plain values of a range, and stops soon after it has passed `most` records.
+///
+/// `known` returns the counts that are valid for a part. `count_first` counts the first records of a part.
+///
+/// # Errors
+/// Those of `count_first`.
+pub fn count_plain_with<E: From<StoreError>>(
+    range: &KeyRange,
+    most: u64,
+    known: impl Fn(&KeyRange) -> Option<(Counts, NamespaceId)>,
+    count_first: impl Fn(&KeyRange, u64) -> Result<Count, E>,
+) -> Result<Count, E> {
+    let mut total = Count::default();
+    for part in row::plain_parts(range) {
+        let count = match known(&part) {
+            Some((counts, namespace)) => counts.count(namespace, &part, most, &count_first),
+            None => count_first(&part, most),
+        }?;
+        total = Count { found: total.found + count.found, passed: total.passed + count.passed, next: count.next };
+        if total.next.is_some() {
+            break;
+        }
+    }
+    Ok(total)
 }
 
 /// Counts the live records among the first records of a range, without copying or decoding them.

@@ -11,8 +11,6 @@ use crate::{Fault, RowIter, Rows, page, read::first_items, size};
 
 /// A folder or a typed value needs seeks, which cost as much as passing this many deleted keys.
 const SEEK_COST: usize = 4;
-/// The pages of one count. They have 2.5 million plain keys, or 4 million elements, and take a few seconds at most.
-const COUNTED_PAGES: usize = 256;
 
 /// Answers a request for a page of keys or of elements.
 ///
@@ -31,17 +29,15 @@ pub fn list(rows: &dyn Rows, op: &Op) -> Result<Outcome, Fault> {
     }
 }
 
-/// Answers a count with as many pages as a request has time for. The rest of the result is that of the last page.
+/// Answers a count with the sum of all its pages. The time grows with the range.
 ///
 /// # Errors
 /// [`Fault`], also for any other operation.
 pub fn count(rows: &dyn Rows, mut op: Op) -> Result<Outcome, Fault> {
     let mut total = KeyPage::default();
-    for _ in 0..COUNTED_PAGES {
-        let Outcome::Listed(page) = list(rows, &op)? else { break };
+    while let Outcome::Listed(page) = list(rows, &op)? {
         total.count += page.count;
-        total.rest = page.rest;
-        match (&mut op, total.rest.clone()) {
+        match (&mut op, page.rest) {
             (Op::List(scan), Some(rest)) => scan.range = rest,
             (Op::Items(scan), Some(rest)) => scan.from = rest.start,
             _ => break,
@@ -90,20 +86,10 @@ fn has_typed(rows: &dyn Rows, scan: &KeyScan) -> Result<bool, Fault> {
 /// Counts the next plain values of a range. The limit of the page is that of the work, so known counts can exceed it.
 fn count_plain(rows: &dyn Rows, scan: &KeyScan) -> Result<KeyPage, Fault> {
     let most = scan.limit.entries.max(1).into();
-    let mut page = KeyPage::default();
-    for part in row::plain_parts(&scan.range) {
-        let count = match rows.counts(&part) {
-            Some((counts, namespace)) => {
-                counts.count(namespace, &part, most, |part, most| rows.count_first(part, most))
-            }
-            None => rows.count_first(&part, most),
-        }?;
-        page.count += count.found;
-        if let Some(next) = count.next {
-            return Ok(KeyPage { rest: scan.range.starting_at(next), ..page });
-        }
-    }
-    Ok(page)
+    let count_first = |part: &KeyRange, most| rows.count_first(part, most);
+    let count = duet_store::count_plain_with(&scan.range, most, |part| rows.counts(part), count_first)?;
+    let rest = count.next.and_then(|next| scan.range.starting_at(next));
+    Ok(KeyPage { count: count.found, rest, ..KeyPage::default() })
 }
 
 fn size_of_line(line: &Listed) -> usize {
@@ -193,5 +179,40 @@ impl<'a> Walk<'a> {
     /// Returns whether other requests should get their turn.
     fn is_exhausted(&self) -> bool {
         self.cost >= PAGE_PASSED.get() || self.loaded >= limits::RANGE_BYTES
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duet_proto::{NamespaceId, ScanLimit, Stamp};
+    use duet_store::{Batch, Family, Store, layout, memory::MemoryStore};
+
+    use super::*;
+    use crate::Stored;
+
+    #[test]
+    fn a_count_has_all_its_pages() {
+        let namespace = NamespaceId(7);
+        let mut batch = Batch::new();
+        for key in (0..1000).map(|number| format!("key {number}").into_bytes()) {
+            let record = Record::value(Stamp::default(), "v".into());
+            batch.put(Family::Data, layout::data_key(namespace, &key), record.encode(&key));
+        }
+        let store = MemoryStore::new();
+        store.write(batch).unwrap();
+
+        // In this direction, each page has only one key.
+        let scan = KeyScan {
+            range: KeyRange::all(),
+            reverse: true,
+            folders_after: None,
+            with_types: true,
+            count_only: true,
+            limit: ScanLimit { entries: 1, bytes: 1000, keys_only: true },
+            revision: None,
+        };
+        let whole = KeyPage { count: 1000, ..KeyPage::default() };
+        let counted = count(&Stored::new(&*store, namespace), Op::List(scan.into())).unwrap();
+        assert_eq!(counted, Outcome::Listed(whole.into()));
     }
 }
