@@ -26,7 +26,7 @@ use duet_proto::{Element, Stamp};
 use duet_report::text::{Cell, Named, shorten};
 use serde::{
     Deserialize, Deserializer,
-    de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor},
+    de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor},
 };
 
 use super::{
@@ -55,6 +55,15 @@ pub(crate) enum Dialect {
 }
 
 impl Dialect {
+    /// Returns the dialect whose records stand in a list with this name.
+    fn of_list(field: &str) -> Option<Dialect> {
+        match field {
+            "kvs" => Some(Dialect::Etcd),
+            "entries" => Some(Dialect::Scan),
+            _ => None,
+        }
+    }
+
     /// Returns whether a record may have this field, besides its key, its value and its expiry. The import either keeps the
     /// field, or the field describes the earlier write and not the data.
     fn knows(self, field: &str) -> bool {
@@ -148,13 +157,31 @@ impl Read for Shared<'_> {
     }
 }
 
-/// An object with a key, and without a list of records.
-#[derive(Deserialize)]
-struct OneRecord {
-    #[serde(rename = "key")]
-    _key: IgnoredAny,
-    kvs: Option<IgnoredAny>,
-    entries: Option<IgnoredAny>,
+/// Reads the fields of an object that has no records in it.
+struct OneObject;
+
+impl<'de> Visitor<'de> for OneObject {
+    type Value = Fields;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a record")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Fields, A::Error> {
+        let mut fields = Fields { flat: true, ..Fields::default() };
+        while let Some(Name(name)) = map.next_key()? {
+            fields.take(name, &mut map)?;
+        }
+        Ok(fields)
+    }
+}
+
+/// Returns the fields of a text that is exactly one whole record.
+fn whole_record(text: &[u8]) -> Option<Fields> {
+    let mut json = serde_json::Deserializer::from_slice(text);
+    let fields = json.deserialize_map(OneObject).ok()?;
+    let has_list = fields.names.iter().any(|name| Dialect::of_list(name).is_some());
+    (json.end().is_ok() && fields.is_whole_record() && !has_list).then_some(fields)
 }
 
 /// An error of the parser, with its line in front. The parser has begun after `skipped` lines.
@@ -217,18 +244,14 @@ impl<'a> Walk<'a> {
             line.clear();
             line.extend_from_slice(input.next_line()?);
             let record = line.trim_ascii_end();
-            let is_one = |found: OneRecord| found.kvs.is_none() && found.entries.is_none();
-            if !record.starts_with(b"{") || !serde_json::from_slice(record).is_ok_and(is_one) {
-                break;
-            }
+            // The other parser reads everything else, and names the faults.
+            let Some(fields) = whole_record(record) else { break };
 
             // The position of a record is that after its last brace.
             input.consume(record.len());
+            let number = input.line()?;
             drop(input);
-            let node = Node { walk: self, outermost: true, list: false };
-            if let Err(error) = node.deserialize(&mut serde_json::Deserializer::from_slice(record)) {
-                return Err(self.failure(error, lines));
-            }
+            self.object(fields, number, true, false)?;
             self.input.borrow_mut().consume(line.len() - record.len());
             lines += 1;
         }
@@ -501,11 +524,7 @@ impl<'de> Visitor<'de> for Node<'_, '_> {
                 walk.input.borrow_mut().begin_record();
                 continue;
             }
-            let container = match &*name {
-                "kvs" => Some(Dialect::Etcd),
-                "entries" => Some(Dialect::Scan),
-                _ => None,
-            };
+            let container = Dialect::of_list(&name);
             if outermost && container.is_some() && fields.key.is_none() && (dialect.is_none() || dialect == container)
             {
                 walk.findings.dialect = container;
@@ -536,9 +555,7 @@ impl<'de> Visitor<'de> for Node<'_, '_> {
             Some(dialect) => matches!(dialect, Dialect::Records | Dialect::Scan) && !fields.container,
         };
         // The parser adds the column.
-        if record
-            && (fields.key.is_none() || fields.value.is_none() && fields.typed.is_empty() && fields.kind.is_none())
-        {
+        if record && !fields.is_whole_record() {
             walk.key = fields.key.as_ref().and_then(Cell::text).map(|key| shorten(key, 40));
             return Err(A::Error::missing_field(if fields.key.is_none() { "key" } else { "value" }));
         }
@@ -660,6 +677,10 @@ impl Fields {
             self.names.push(name);
         }
         Ok(())
+    }
+
+    fn is_whole_record(&self) -> bool {
+        self.key.is_some() && (self.value.is_some() || !self.typed.is_empty() || self.kind.is_some())
     }
 
     /// Returns the expiry of the record.
