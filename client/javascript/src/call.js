@@ -19,8 +19,6 @@ const SHORTEST_ATTEMPT = 500;
 const STAMP_WINDOW = 1000;
 /** The time in which a call looks for a node with a quorum. An outage of a site lasts longer than any timeout. */
 const QUORUM_PATIENCE = 1500;
-/** The pause between two looks at the writes that are older than an abandoned one. */
-const ABANDONED_PAUSE = 5;
 /** The results of running a write on the data. A strong namespace gives them to every copy of a numbered write. */
 const VERDICTS = ["compare_failed", "wrong_type", "aborted", "lease_not_found", "lease_exists"];
 
@@ -77,8 +75,8 @@ export class Call {
     return session.inSlot(this.#request, this.#deadline, async () => {
       const { effect } = this.#request;
       while (effect && session.writes.couldBeUndone(effect)) {
-        if (this.#timeLeft <= 0) throw timedOut("an earlier write of this key, whose outcome is unknown");
-        await pause(ABANDONED_PAUSE, signal);
+        const hasEnded = await session.writes.ends.wait(this.#deadline, signal);
+        if (!hasEnded) throw timedOut("an earlier write of this key, whose outcome is unknown");
       }
       if (this.#repeat === "numbered") {
         this.#number = session.writes.begin();

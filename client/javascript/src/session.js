@@ -4,6 +4,7 @@ import { toByteString } from "./encoding.js";
 import { Outbox } from "./outbox.js";
 import { Slots } from "./slots.js";
 import { UnsettledWrites, unansweredTokens } from "./unsettled.js";
+import { Waiters } from "./waiting.js";
 
 /** @import { ClusterClock } from "./clock.js" */
 /** @import { Request } from "./transport.js" */
@@ -33,6 +34,8 @@ class Writes {
   /** @type {string | null} The position for the next write, or `null` if the namespace is eventual. */
   position = FIRST_POSITION;
   outbox = new Outbox();
+  /** The calls that wait for the end of a write. */
+  ends = new Waiters();
   #key = crypto.getRandomValues(new Uint32Array(4)).join("-");
   #last = 0;
   /** @type {Set<number>} In ascending order. */
@@ -49,6 +52,7 @@ class Writes {
   /** @param {number} number */
   end(number) {
     this.#open.delete(number);
+    this.ends.notifyAll();
   }
 
   /**

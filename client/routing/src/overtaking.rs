@@ -11,13 +11,22 @@
 
 use bytes::Bytes;
 use duet_proto::{Action, Op};
-use tokio::time::{Instant, sleep};
+use tokio::{sync::oneshot, time::timeout_at};
 
-use crate::{ClientError, NamespaceHandle, run::RequestPolicy, state::SharedNamespace, unsettled::ANY_KEY};
+use crate::{
+    ClientError, NamespaceHandle,
+    run::RequestPolicy,
+    state::{NamespaceState, SharedNamespace},
+    unsettled::ANY_KEY,
+};
 
 /// The abandoned writes that the log would still run.
 #[derive(Debug, Default)]
-pub(crate) struct AbandonedWrites(Vec<(u64, Vec<Bytes>)>);
+pub(crate) struct AbandonedWrites {
+    writes: Vec<(u64, Vec<Bytes>)>,
+    /// The later writes that wait for the end of an older one.
+    waiters: Vec<oneshot::Sender<()>>,
+}
 
 /// A write that counts as abandoned when this value is dropped, unless it is [settled](OpenWrite::settle).
 pub(crate) struct OpenWrite<'a> {
@@ -29,10 +38,15 @@ pub(crate) struct OpenWrite<'a> {
 impl AbandonedWrites {
     /// Returns whether a write of some keys could be undone. The empty key stands for a range.
     fn could_undo(&mut self, keys: &[Bytes], answered_below: u64) -> bool {
-        self.0.retain(|(sequence, _)| *sequence >= answered_below);
+        self.writes.retain(|(sequence, _)| *sequence >= answered_below);
         let overlaps =
             |abandoned: &Bytes| keys.iter().any(|key| key == abandoned || key.is_empty() || abandoned.is_empty());
-        self.0.iter().flat_map(|(_, keys)| keys).any(overlaps)
+        self.writes.iter().flat_map(|(_, keys)| keys).any(overlaps)
+    }
+
+    /// Wakes the later writes, because the oldest open write has ended.
+    pub(crate) fn wake(&mut self) {
+        self.waiters.clear();
     }
 }
 
@@ -46,7 +60,8 @@ impl Drop for OpenWrite<'_> {
     fn drop(&mut self) {
         if !self.keys.is_empty() {
             // A retry may have given the write a new number, but none above the last one.
-            self.namespace.with(|state| state.sequences.abandoned.0.push((state.sequences.last, self.keys.to_vec())));
+            self.namespace
+                .with(|state| state.sequences.abandoned.writes.push((state.sequences.last, self.keys.to_vec())));
         }
     }
 }
@@ -71,14 +86,20 @@ pub(crate) async fn wait(
     keys: &[Bytes],
     policy: &RequestPolicy<'_>,
 ) -> Result<(), ClientError> {
-    let mut round = 0;
-    while must_wait(&namespace.state, keys) {
-        if Instant::now() >= policy.deadline {
+    let mut waiter = |state: &mut NamespaceState| {
+        let answered_below = state.sequences.answered_below();
+        let abandoned = &mut state.sequences.abandoned;
+        abandoned.could_undo(keys, answered_below).then(|| {
+            let (waiter, woken) = oneshot::channel();
+            abandoned.waiters.push(waiter);
+            woken
+        })
+    };
+    while let Some(woken) = namespace.state.with(&mut waiter) {
+        if timeout_at(policy.deadline, woken).await.is_err() {
             let why = "an earlier write of this key may still be under way".into();
             return Err(ClientError::TimedOut { after: policy.timeout, why });
         }
-        sleep(namespace.cluster.backoff(round) / 8).await;
-        round += 1;
     }
     Ok(())
 }

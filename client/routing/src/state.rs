@@ -116,6 +116,9 @@ impl SequenceWindow {
 
     /// Ends the write with this number: its caller has the result, or has left.
     pub(crate) fn end(&mut self, sequence: u64) {
+        if self.waiting.first() == Some(&sequence) {
+            self.abandoned.wake();
+        }
         self.waiting.remove(&sequence);
     }
 

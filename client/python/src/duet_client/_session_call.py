@@ -111,14 +111,10 @@ class SessionCall(Call):
     def _await_abandoned_writes(self, footprint: Footprint) -> Operation[None]:
         """Waits until no numbered write whose caller has left can run after this one."""
         numbers = self._writes.numbers.get()
-        for ended in numbers.abandoned():
+        while ended := numbers.obstacle(footprint):
             yield Wait(ended, self._last_start)
             if not ended.is_set:
-                raise timed_out("a cancelled write of this client may still run")
-        while numbers.could_be_undone(footprint):
-            if time.monotonic() >= self._last_start:
-                raise timed_out("an earlier write of this key may still run")
-            yield pause(0.005)
+                raise timed_out("a cancelled or unanswered write of this client may still run")
 
     def _await_earlier_writes(self, limit: int) -> Operation[None]:
         """Waits until no unsettled write of the same keys can run. The node would wait too, but within one attempt's time."""

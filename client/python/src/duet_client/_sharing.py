@@ -146,17 +146,18 @@ class SharedPuts(_Sharing):
 
     async def put(self, key: Data, value: Data, ttl: float | None) -> str:
         key = to_key(key)
+        encoded = to_bytes(value)
         self._under_way += 1
         try:
             # Two values of one key must not have the same version.
             may_share = self._target.namespace.writes.position and key not in self._keys
             found: _Row | Target = self._target
-            if self._under_way >= _FEWEST and may_share and len(key) + len(to_bytes(value)) <= _PUT_BYTES:
+            if self._under_way >= _FEWEST and may_share and len(key) + len(encoded) <= _PUT_BYTES:
                 own = step.put(key, value, ttl=ttl)
                 self._keys.add(key)
                 found = await self._join(own)
             if isinstance(found, Target):
-                return await Runner(self._pools).run(_keys.put(found, key, value, ttl=ttl))
+                return await Runner(self._pools).run(_keys.put(found, key, encoded, ttl=ttl))
             return str(found["version"])
         finally:
             self._under_way -= 1

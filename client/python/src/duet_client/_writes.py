@@ -23,6 +23,7 @@ class Numbers:
         self._unknown: list[tuple[int, Footprint]] = []
         """The writes that have ended without a certain outcome, while an older one is open."""
         self._abandoned: set[Signal] = set()
+        self._next_end: Signal | None = None
         self._lock = threading.Lock()
         self._owner = Owner()
 
@@ -41,28 +42,31 @@ class Numbers:
                 del self._open[number]
                 if unknown:
                     self._unknown.append((number, unknown))
+                ended, self._next_end = self._next_end, None
+            if ended:
+                ended.set()
 
-    def could_be_undone(self, write: Footprint) -> bool:
-        """Returns whether a late copy could follow a write. A write fences only the numbers below the oldest open one."""
-        if not self._unknown:
-            return False
+    def obstacle(self, write: Footprint) -> Signal | None:
+        """Returns a signal to wait for if an earlier write could run after this one."""
+        if not self._unknown and not self._abandoned:
+            return None
         with self._lock:
+            self._abandoned = {ended for ended in self._abandoned if not ended.is_set}
+            if self._abandoned:
+                return next(iter(self._abandoned))
+
+            # A write fences only the numbers below the oldest open one.
             oldest = next(iter(self._open), self._last + 1)
             self._unknown = [(number, keys) for number, keys in self._unknown if number > oldest]
-            return any(late.prefixes or write.prefixes or set(late.keys) & set(write.keys) for _, late in self._unknown)
+            if not any(late.prefixes or write.prefixes or set(late.keys) & set(write.keys) for _, late in self._unknown):
+                return None
+            self._next_end = self._next_end or Signal()
+            return self._next_end
 
     def abandon(self, ended: Signal) -> None:
         """Notes a write whose caller has left, and that continues until the signal. No later write may overtake it."""
         with self._lock:
             self._abandoned.add(ended)
-
-    def abandoned(self) -> list[Signal]:
-        """Returns the signals of those writes that have not ended."""
-        if not self._abandoned:
-            return []
-        with self._lock:
-            self._abandoned = {ended for ended in self._abandoned if not ended.is_set}
-            return list(self._abandoned)
 
     def headers(self, number: int, position: str) -> dict[str, str]:
         """Returns the headers with which a write runs at most once."""
