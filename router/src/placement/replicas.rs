@@ -203,7 +203,7 @@ impl<'a> Planner<'a> {
                 !namespace.current.contains(&member.id),
                 member.node.phase != NodePhase::Serving,
                 has_stood_in && namespace.anchor != Anchor::Nothing,
-                self.keeps_zones(namespace, member.id, NodeId(0)),
+                self.keeps_zones(namespace, member.id, None),
                 Drawbacks::of(member.node, &self.others(namespace, member.id), namespace),
                 has_stood_in,
                 namespace.leader != Some(member.id),
@@ -267,7 +267,7 @@ impl<'a> Planner<'a> {
             let is_natural = Some(to.id) == successor || record.members.contains(&to.id);
             (
                 !is_natural,
-                !self.keeps_zones(namespace, from, to.id),
+                !self.keeps_zones(namespace, from, Some(to.id)),
                 Drawbacks::of(to.node, &others, namespace),
                 !to.node.is_fit(self.horizon),
                 to.weight,
@@ -355,14 +355,14 @@ impl<'a> Planner<'a> {
 
     /// Returns whether the anchor of a namespace allows a move that is not necessary.
     fn may_move(&self, namespace: &Namespace, from: &Share<'_>, to: &Share<'_>) -> bool {
-        namespace.anchor != Anchor::Nodes && self.keeps_zones(namespace, from.id, to.id)
+        namespace.anchor != Anchor::Nodes && self.keeps_zones(namespace, from.id, Some(to.id))
     }
 
-    /// Returns whether a step keeps the zones of a namespace. Either node may be 0.
-    fn keeps_zones(&self, namespace: &Namespace, from: NodeId, to: NodeId) -> bool {
+    /// Returns whether a step keeps the zones of a namespace.
+    fn keeps_zones(&self, namespace: &Namespace, from: NodeId, to: Option<NodeId>) -> bool {
         let site = |id| self.shares.get(&id).map(|share| &share.node.site);
         let others = Vec::from_iter(self.others(namespace, from).into_iter().map(|node| &node.site));
-        namespace.anchor.keeps_zones(&others, site(from), site(to))
+        namespace.anchor.keeps_zones(&others, site(from), to.and_then(site))
     }
 
     /// Adds a move to the plan, unless it must wait.
