@@ -78,8 +78,28 @@ impl Pair {
         self.after_writes("a count", async || reader.list(KeyRange::all()).total().await.map_err(text)).await?;
         self.after_writes("the size of a set", async || reader.set("tags").size().await.map_err(text)).await?;
         if mode == Mode::Strong {
-            let past = async || reader.at(reader.revision().await?).get("key").await;
-            self.after_writes("a read of the history", async || past().await.map_err(text)).await?;
+            self.read_history().await?;
+        }
+        Ok(())
+    }
+
+    /// Compares two reads of a new revision. The limit for a median would hide a short wait, but only the first read can wait.
+    async fn read_history(&self) -> Result<(), String> {
+        let mut times = [Duration::ZERO; 2];
+        for _ in 0..ROUNDS {
+            sleep(PAUSE).await;
+            until(async || self.writer.put("key", "value").await.map_err(text)).await?;
+            let past = self.reader.at(self.reader.revision().await.map_err(text)?);
+            for time in &mut times {
+                let begun = Instant::now();
+                past.get("key").await.map_err(text)?;
+                *time += begun.elapsed();
+            }
+        }
+
+        let [first, second] = times.map(|time| time / ROUNDS as u32);
+        if first > second + LIMIT / 4 {
+            return Err(format!("a read of the history takes {first:?} after a write, and {second:?} otherwise"));
         }
         Ok(())
     }

@@ -25,7 +25,6 @@ mod fallbacks;
 mod foundings;
 mod http;
 mod idle_delays;
-mod idle_reads;
 mod joining;
 mod lasting_watches;
 mod late_try;
@@ -91,7 +90,6 @@ pub use fallbacks::{run_damaged_dump, run_outdated_and_full, run_outdated_surviv
 pub use foundings::run_earlier_cluster;
 pub use http::run_http;
 pub use idle_delays::run_idle_delays;
-pub use idle_reads::run_idle_reads;
 pub use joining::run_joining_node;
 pub use lasting_watches::run_lasting_watches;
 pub use late_try::{run_abandoned, run_late_delete, run_late_try, run_late_write};

@@ -134,7 +134,7 @@ planted! {
     a_ttl_that_rewrites_its_value: ttl_changes, Eventual::TtlRewritesValue, ["after a change of its TTL"];
     an_expired_sum_that_returns: typed_merges, Eventual::ExpiredSumsReturn, ["the expired counter"];
     a_field_that_loses_silently: typed_merges, Eventual::FieldLosersUnreported, ["the losers among fields"];
-    a_read_that_waits_for_a_tick: idle_reads, Router::ReadersWaitForTick, ["a read of the history takes"];
+    a_read_that_waits_for_a_tick: idle_delays, Router::ReadersWaitForTick, ["a read of the history takes"];
     a_loser_that_is_not_reported: rivals, Eventual::ArrivingLosersUnreported, ["neither present nor listed"];
     a_conflict_that_only_one_member_lists: rivals, Router::ConflictsNotSpread, ["neither present nor listed"];
     a_member_that_returns_without_its_list: rejoining, Router::ListsIgnoreMembers, ["lacks the list"];

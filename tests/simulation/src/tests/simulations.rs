@@ -112,7 +112,6 @@ simulations! {
     ttl_changes, first 4, all 12: |seed, bug| sim::run_ttl_changes(seed, bug).map(scripted), [];
     typed_merges, first 4, all 8: |seed, bug| sim::run_typed_merges(seed, bug).map(scripted), [];
     idle_delays, first 1, all 4: |seed, bug| sim::run_idle_delays(seed, bug).map(scripted), [];
-    idle_reads, first 1, all 4: |seed, bug| sim::run_idle_reads(seed, bug).map(scripted), [];
     choices, first 1, all 4: |seed, bug| sim::run_choices(seed, bug).map(scripted), [];
     missed_switches, first 1, all 4: |seed, _| sim::run_missed_switches(seed).map(scripted), [];
     routes, first 1, all 30: |seed, bug| sim::run_routes(seed, bug).map(scripted), [];
