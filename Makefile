@@ -90,8 +90,8 @@ profile: load-program ## renews the profile for release builds (compiles everyth
 demo: build ## shows both modes on three nodes: a killed leader, a partition, and mode switches under load
 	$(BIN)/duet demo
 
-playground: build ## runs a three-node cluster on this machine until Ctrl-C (DIR=…)
-	$(BIN)/duet playground --dir $(DIR)
+playground: build ## runs three nodes and three sites on this machine until Ctrl-C (DIR=…)
+	$(BIN)/duet playground --sites 3 --dir $(DIR)
 
 all-deps:
 	@sh tools/deps all
@@ -258,6 +258,7 @@ SIZES = $(addprefix --megabytes ,$(or $(MEGABYTES),$(if $(SHORT),20))) $(addpref
 ARGUMENTS_builds = $(ASKED) --other $(OTHER)
 ARGUMENTS_figures = $(ONLY) $(SIZES)
 ARGUMENTS_floor = $(BENCH)
+ARGUMENTS_sites = $(BENCH) $(if $(SHORT),--short)
 ARGUMENTS_switch = $(BENCH) $(if $(SHORT),--short)
 ARGUMENTS_wide = $(ASKED) $(if $(SEED),--seed $(SEED))
 
@@ -268,6 +269,7 @@ else
 	for name in etcd etcd-api kubernetes http large nats redis scale; do $(MEASURE) $$name $(ASKED) || exit; done
 	$(MEASURE) plot $(BENCH)
 	$(MEASURE) switch $(ARGUMENTS_switch)
+	$(MEASURE) sites $(ARGUMENTS_sites)
 	$(MEASURE) figures failover catch-up restart memory history visible
 	$(MEASURE) figures strong-replica eventual-replica disk-writes steady $(SIZES)
 	$(MEASURE) tenants $(ASKED) --only strong

@@ -10,6 +10,7 @@ mod invitations;
 mod ns;
 mod placement;
 pub(crate) mod reference;
+mod sites;
 mod teams;
 mod typed;
 
@@ -35,9 +36,10 @@ pub(crate) use self::{
     contexts::Context,
     deferred::{Deferred, Deferring, WithDeferred},
     disasters::Recover,
-    invitations::{Clients, Invitations, InviteNode, Join, Terms},
+    invitations::{Clients, Invitations, InviteNode, Join},
     ns::{Ns, Switch, Verify},
     placement::{Balance, Node, Place},
+    sites::{Keys, Sites},
     teams::{
         Audit, DefaultQuota, Grant, Limit, Limits, Named, OfGrants, Quota, Record, Revoke, Rights, User, UserRole,
     },
@@ -148,6 +150,9 @@ pub(crate) enum Command {
     /// Manage the nodes of the cluster: invite, list, add, drain, replace, remove, stoppable
     #[command(subcommand)]
     Node(Node),
+    /// Invite, list and remove the sites that hold a part of the data, and work offline
+    #[command(subcommand)]
+    Site(Sites),
     /// Invite, list and revoke the clients whose certificates renew themselves
     #[command(subcommand)]
     Client(Clients),

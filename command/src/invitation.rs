@@ -11,7 +11,7 @@ use clap::Args;
 use duet_proto::enrolment::{Certified, Fingerprint, Hidden, Machine};
 use duet_transport::{
     PrivateKey, Tls,
-    enrolment::{Access, Dialer, EnrolError, Presented, Token, replace_file},
+    enrolment::{Access, Dialer, EnrolError, Presented, Purpose, Token, replace_file},
 };
 use tokio::time::{Instant, sleep};
 
@@ -26,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(15);
 
 // A doc comment would replace the description of each command that has these options.
 #[allow(missing_docs)]
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 #[group(multiple = false)]
 pub struct TokenSource {
     /// The invitation, which other users then see in the list of processes [default: ask, or read standard input]
@@ -38,6 +38,11 @@ pub struct TokenSource {
 }
 
 impl TokenSource {
+    /// Returns the source for the value of an option: an invitation, or `-` for standard input.
+    pub fn argument(text: &str) -> Result<TokenSource, std::convert::Infallible> {
+        Ok(TokenSource { token: Some(Hidden(text.to_owned())), token_file: None })
+    }
+
     /// Reads the invitation.
     pub fn read(&self) -> Result<Token, Failure> {
         let mut text = Vec::new();
@@ -100,7 +105,16 @@ impl PendingKey {
 
     /// Uses the invitation. If that has certainly failed, it deletes the key.
     pub async fn enrol(&self, token: &Token, machine: Option<Machine>) -> Result<(Tls, Certified), Failure> {
-        let dialer = Dialer::udp();
+        self.enrol_with(&Dialer::udp(), token, machine).await
+    }
+
+    /// The same on another network.
+    pub async fn enrol_with(
+        &self,
+        dialer: &Dialer,
+        token: &Token,
+        machine: Option<Machine>,
+    ) -> Result<(Tls, Certified), Failure> {
         let deadline = Instant::now() + PATIENCE;
         let mut may_be_enrolled = !self.is_new;
         let error = loop {
@@ -160,6 +174,27 @@ impl ClientFiles<'_> {
             replace_file(path, text.as_bytes(), access).map_err(about(path))?;
         }
         Ok(Context { endpoints: self.endpoints, cacert, cert, key, zone: None })
+    }
+}
+
+/// Returns the error for an invitation that belongs to another command.
+#[must_use]
+pub fn misplaced(token: &Token) -> Failure {
+    let whom = match token.purpose {
+        Purpose::Client => "a client",
+        Purpose::Node(_) => "a server",
+        Purpose::Site => "a site",
+    };
+    Failure::usage(format!("this invitation is for {whom}; use it with: {}", command_for(token)))
+}
+
+/// Returns the command that uses an invitation.
+#[must_use]
+pub fn command_for(token: &Token) -> &'static str {
+    match token.purpose {
+        Purpose::Client => "duet join",
+        Purpose::Node(_) => "duetd join",
+        Purpose::Site => "duetd init --site",
     }
 }
 

@@ -17,6 +17,7 @@ pub mod entries;
 pub mod failure;
 pub mod files;
 pub mod invitation;
+pub mod inviting;
 pub mod moment;
 pub mod output;
 pub mod pki;

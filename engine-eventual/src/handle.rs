@@ -521,6 +521,15 @@ impl Handle {
         self.board.windows().get(&id).cloned()?.frontier()
     }
 
+    /// Returns the durable records of a whole replica, and whether its frontier covers all of them. Its feed has their changes.
+    #[must_use]
+    pub fn stored(&self, id: EpochId) -> Option<(Arc<dyn duet_store::Snapshot>, bool)> {
+        let window = self.board.windows().get(&id).cloned()?;
+        let ReadView { reader, view } = window.read_view(&*self.store).ok()?;
+        let is_clean = reader.written.iter().all(|(origin, time)| time <= reader.frontier.get(origin));
+        reader.whole.then_some((view, is_clean))
+    }
+
     /// Returns a durable frontier with all writes that this node will ever stamp before a time, or `None` until that time.
     pub async fn frontier_after(&self, id: EpochId, time: Hlc) -> Option<Frontier> {
         let window = self.board.windows().get(&id).cloned().filter(|_| self.clock.now_ms() > time.millis())?;

@@ -21,7 +21,7 @@ use duet_store::{
     throttle::Throttle,
 };
 use parking_lot::Mutex;
-pub use reads::{Answers, Past, Recall};
+pub use reads::{Answers, Past, Recall, StoredReplica};
 use tokio::{
     sync::{mpsc, oneshot},
     time::Instant,

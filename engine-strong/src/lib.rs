@@ -55,7 +55,7 @@ pub use config::{Config, Offload};
 pub use driver::{PeerLink, Sorter, StrongEngine};
 pub use handle::{
     Answers, Changes, GroupError, GroupInfo, GroupSpec, Handle, MembersChange, Membership, Metrics, Past, Recall,
-    RecoveryStep,
+    RecoveryStep, StoredReplica,
 };
 pub use journal::{ChangedRecords, Journal};
 pub use machine::PastPage;

@@ -76,8 +76,12 @@ pub(crate) async fn compare(node: Node) -> String {
                     // A lost question is repeated after the pause.
                     let _ = peers.signal(peer, frame::encode(&question));
                 }
-                log_change(&clock, &mut logged);
-                let pause = if clock.standing() == Standing::Confirmed { PAUSE } else { SHORT_PAUSE };
+                // A site has no peers, and its wall clock does not matter.
+                if !clock.has_centre() {
+                    log_change(&clock, &mut logged);
+                }
+                let is_settled = clock.standing() == Standing::Confirmed || clock.has_centre();
+                let pause = if is_settled { PAUSE } else { SHORT_PAUSE };
                 next = Instant::now() + pause;
             }
         }
@@ -96,7 +100,7 @@ fn note(node: &Node, peer: NodeId, sent_ms: u64, reading: Reading) {
 
 /// Returns the problem of a node whose wall clock differs from the time of the cluster.
 pub(crate) fn problem(clock: &NodeClock) -> Option<Problem> {
-    if clock.standing() != Standing::Confirmed {
+    if clock.standing() != Standing::Confirmed || clock.has_centre() {
         return None;
     }
     if !Present::is_set(clock.date_ms()) {

@@ -42,6 +42,7 @@ use crate::{
     outage, renewal,
     rotate::{self, Rotation},
     systemd,
+    tunnel::{Exit, Tunnels},
 };
 
 /// The version of this build.
@@ -84,6 +85,9 @@ pub enum Failure {
     /// The console did not start.
     #[error("[web] {0}")]
     Web(duet_front::FrontError),
+    /// The tunnel did not start.
+    #[error("[tunnel] {0}")]
+    Tunnel(duet_front::FrontError),
     /// The node did not start.
     #[error("{0}")]
     Start(#[from] StartError),
@@ -105,7 +109,7 @@ impl Failure {
         let permanent = match self {
             Failure::Check(CheckError::Certificate(error)) => !error.may_pass(),
             Failure::Check(_) | Failure::Refused(_) => true,
-            Failure::Etcd(error) | Failure::Api(error) | Failure::Web(error) => {
+            Failure::Etcd(error) | Failure::Api(error) | Failure::Web(error) | Failure::Tunnel(error) => {
                 !matches!(error, duet_front::FrontError::Bind { .. })
             }
             Failure::Store(error) | Failure::Start(StartError::Store(error)) => {
@@ -188,6 +192,9 @@ pub enum CheckError {
     /// The certificates for browsers cannot be used.
     #[error("[web] {0}")]
     Web(duet_front::FrontError),
+    /// The certificate of a site cannot be used.
+    #[error("[centre] {0}")]
+    Centre(String),
     /// Root can use the files, but the user of the daemon cannot.
     #[error("as the user of the daemon (uid {uid}), the check fails:\n{why}")]
     DaemonUser {
@@ -248,6 +255,17 @@ pub fn certificates(config: &Resolved, calendar: Calendar) -> Result<Tls, Certif
     Ok(tls)
 }
 
+/// Loads the certificate of a site, if the node is one.
+pub(crate) fn site_certificate(config: &Resolved) -> Result<Option<Tls>, CheckError> {
+    let Some([ca, cert, key]) = config.centre.as_ref().map(|centre| &centre.files) else { return Ok(None) };
+    let tls = Tls::load(ca, cert, key)
+        .map_err(|error| CheckError::Centre(format!("{}{error}", files(&error, ca, cert, key))))?;
+    match tls.identity().role() {
+        Some(duet_proto::Role::Site) => Ok(Some(tls)),
+        _ => Err(CheckError::Centre(format!("cert = {cert:?} belongs to {}, which is no site", tls.identity()))),
+    }
+}
+
 /// Runs `--check-config`: all checks that need neither data nor network.
 ///
 /// # Errors
@@ -255,6 +273,7 @@ pub fn certificates(config: &Resolved, calendar: Calendar) -> Result<Tls, Certif
 pub fn check(config: &Resolved) -> Result<String, CheckError> {
     let tls = certificates(config, Calendar::default())?;
     data_dir::check(config)?;
+    site_certificate(config)?;
     if let Some(path) = &config.renewal.authority_key {
         CertificateAuthority::of_signer(&tls, path)?;
     }
@@ -431,6 +450,11 @@ async fn serve(
         Some(settings) => Some(duet_front::Front::bind(settings).await.map_err(Failure::Web)?),
         None => None,
     };
+    let tunnel = match config.tunnel.clone() {
+        Some(settings) => Some(duet_front::Front::bind(settings).await.map_err(Failure::Tunnel)?),
+        None => None,
+    };
+    let site_tls = site_certificate(&config)?;
     let store = opened.clone().map_or_else(|| open_store(&config, options), Ok)?;
     *opened = Some(store.clone());
     let parallel = config.threads.unwrap_or_else(threads) > 1;
@@ -438,9 +462,10 @@ async fn serve(
     let parts = Parts {
         store,
         committer,
-        network: Arc::new(Udp),
+        network: if site_tls.is_some() { Arc::new(Tunnels) } else { Arc::new(Udp) },
         wall: Arc::new(SystemClock),
         tls: tls.clone(),
+        site_tls,
         seed: None,
         log_piece_bytes: None,
         // On one thread, more drivers would only divide the batches and frames.
@@ -468,6 +493,9 @@ async fn serve(
     let refused = node.endpoint().refused_keys();
     if let Some(server) = etcd {
         fronts.push(tokio::spawn(server.run(node.host(), refused.clone(), fronts_stopped.clone())));
+    }
+    if let Some(front) = tunnel {
+        fronts.push(tokio::spawn(front.run(Exit { node: node.listen() }, refused.clone(), fronts_stopped.clone())));
     }
     for (front, roles, has_console) in
         [(api, node.config().api_users.clone(), false), (web, ApiUsers::default(), true)]

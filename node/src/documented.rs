@@ -15,7 +15,7 @@ use duet_engine_strong::Metrics as StrongMetrics;
 use duet_proto::{
     Boot, ClusterName, Consistency, DataRequest, Digest, Epoch, EventualStatus, GroupRole, Hlc, MemberProgress, Mode,
     Mutation, NamespaceId, NamespaceInfo, NamespaceName, NamespaceStatus, NodeId, NodeStatus, Op, PeerStatus, Phase,
-    QuorumHealth, Request, deferred::OutboxStatus,
+    QuorumHealth, Request, deferred::OutboxStatus, sites::Contact,
 };
 use duet_router::Metrics as SwitchMetrics;
 use duet_store::{
@@ -112,6 +112,11 @@ fn text() -> String {
         let namespace = "orders".parse().unwrap();
         let outbox = OutboxStatus { namespace, accepts: true, waiting: 1, refused: 1, bytes: 9, oldest_ms: Some(1) };
         Some(Backlog { now_ms: 9, cut_off_since_ms: Some(1), outboxes: vec![outbox] })
+    }));
+    metrics.collect(crate::metrics::Sites(|| {
+        let report = Default::default();
+        let contact = Contact { site: "shop-1".into(), first_ms: 1, last_ms: 1, is_connected: true, report };
+        Some((vec![contact], Some(Default::default())))
     }));
     metrics.collect(Teams(|| {
         let quota = duet_proto::Quota { bytes: Some(9), keys: Some(9), requests: None, watches: Some(9) };

@@ -20,10 +20,16 @@ pub(crate) fn raise_and_share(config: &mut Resolved, store: &mut RocksOptions) {
 
     let free = usize::try_from(files.saturating_sub(RESERVED + u64::from(store.open_tables))).unwrap_or(usize::MAX);
     let for_web = if config.web.is_some() { free / 8 } else { 0 };
-    let for_programs = (free - for_web) / if config.etcd.is_some() && config.api.is_some() { 2 } else { 1 };
-    for (service, share) in
-        [(&mut config.etcd, for_programs), (&mut config.api, for_programs), (&mut config.web, for_web)]
-    {
+    // A tunnel has two sockets.
+    let for_tunnels = if config.tunnel.is_some() { free / 8 } else { 0 };
+    let for_programs =
+        (free - for_web - 2 * for_tunnels) / if config.etcd.is_some() && config.api.is_some() { 2 } else { 1 };
+    for (service, share) in [
+        (&mut config.etcd, for_programs),
+        (&mut config.api, for_programs),
+        (&mut config.web, for_web),
+        (&mut config.tunnel, for_tunnels),
+    ] {
         if let Some(service) = service {
             service.connections = service.connections.min(share.max(LEAST_CONNECTIONS));
             tracing::info!(

@@ -32,6 +32,7 @@ mod api;
 mod certificates;
 mod clocks;
 pub mod config;
+mod contacts;
 pub mod daemon;
 mod data_dir;
 mod disk_history;
@@ -60,7 +61,8 @@ mod slow_requests;
 mod status_line;
 pub mod systemd;
 mod term;
-
+pub mod tunnel;
+mod uplink;
 mod wiring;
 
 pub use api::{Api, ApiUsers};

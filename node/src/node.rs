@@ -43,15 +43,17 @@ use crate::{
     certificates::Certificates,
     clocks,
     config::Resolved,
+    contacts::{self, Contacts},
     daemon::{COMMIT, VERSION},
     disk_history, identity,
     metrics::{Backlog, Busy, CountedRequest, Deferred, Drivers, Durable, Metrics, Placement, Pressure, Seen, Teams},
     outage::{self, LastContact},
     quic, scrub,
-    service::{Forwarder, Service},
+    service::{Forwarder, Service, Turns},
     settings::{self, Settings},
     signals, signer,
     slow_requests::SlowRequests,
+    uplink::Uplink,
     wiring,
 };
 
@@ -80,6 +82,8 @@ pub struct Parts {
     pub wall: Arc<dyn WallClock>,
     /// The node's certificate.
     pub tls: Tls,
+    /// If the node is a site, the certificate that its centre has issued.
+    pub site_tls: Option<Tls>,
     /// The seed for all randomness. Each start needs another one. `None` takes randomness from the
     /// system.
     pub seed: Option<u64>,
@@ -137,6 +141,9 @@ struct Inner {
     router: Router,
     metrics: Metrics,
     certificates: Certificates,
+    uplink: Option<Arc<Uplink>>,
+    contacts: Contacts,
+    site_turns: Turns,
     /// Set at the start. It refers to the node, so it is made after it.
     forwarder: OnceLock<Forwarder>,
     stopping: AtomicBool,
@@ -268,7 +275,7 @@ impl Node {
         }
         settings.strong.offload = parts.offload;
         settings.strong.piece_bytes = log_piece_bytes.unwrap_or(settings.strong.piece_bytes);
-        let settings = if cfg!(debug_assertions) { settings.plant(parts.planted) } else { settings };
+        let mut settings = if cfg!(debug_assertions) { settings.plant(parts.planted) } else { settings };
         let clock = NodeClock::new(wall, config.timing.clock_drift_ms);
         clock.start_comparing(&clocks::others(&config, &View::default()));
         let last_contact = LastContact::load(&*store, &clock)?;
@@ -276,6 +283,15 @@ impl Node {
         let disk = DiskGuard::new(store.clone(), config.disk.reserve_bytes);
         let dates = clock.clone();
         let tls = tls.with_calendar(Calendar::new(move || dates.present()));
+        let uplink = parts.site_tls.zip(config.centre.as_ref()).map(|(own, centre)| {
+            let own = own.with_calendar(tls.calendar().clone());
+            Arc::new(Uplink::new(own, centre.addresses.clone(), network.clone(), seed))
+        });
+        if let Some(uplink) = &uplink {
+            clock.await_centre();
+            settings.router.uplink = Some(uplink.clone());
+        }
+        let contacts = Contacts::load(&*store)?;
         let certificates = Certificates::new(&tls, clock.clone());
         let time = clock.clone();
         let time = TimeSource::with_steps(move || (time.now_ms(), time.steps()));
@@ -320,7 +336,9 @@ impl Node {
         let others = clocks::others(&config, &router.view());
         let registered_at = router.view().nodes.get(&config.node).map(|entry| entry.record.address.clone());
         clock.start_comparing(&others);
-        clock.set_steps(router.view().clock_steps());
+        if uplink.is_none() {
+            clock.set_steps(router.view().clock_steps());
+        }
         let downtime = Downtime::load(&*store, &clock, &router)?;
         if others.is_empty() {
             clock.compare();
@@ -353,6 +371,11 @@ impl Node {
         let node = Node {
             inner: Arc::new_cyclic(|inner| {
                 let node = WeakNode { inner: inner.clone(), id };
+                let of_sites = node.clone();
+                metrics.collect(crate::metrics::Sites(move || {
+                    let node = of_sites.upgrade().ok()?;
+                    Some((node.contacts().list(&node.router().view()), node.uplink_status()))
+                }));
                 metrics.collect(Deferred(move || node.upgrade().ok().map(|node| node.backlog())));
                 Inner {
                     started: Instant::now(),
@@ -371,6 +394,9 @@ impl Node {
                     router,
                     metrics,
                     certificates,
+                    uplink,
+                    contacts,
+                    site_turns: Turns::default(),
                     forwarder: OnceLock::new(),
                     stopping: AtomicBool::new(false),
                     engines_drained: engines_drained.shared(),
@@ -408,6 +434,10 @@ impl Node {
         });
         node.run("the scrubber", scrub::run(node.inner.eventual.clone(), node.inner.config.timing.scrub));
         node.run("the revoked keys", refuse_revoked_keys(node.clone()));
+        node.run("the record of the sites", contacts::keep(node.clone()));
+        if let Some(uplink) = node.inner.uplink.clone() {
+            node.run("the link to the centre", uplink.run());
+        }
 
         if let Some(why) = identity::check_at_start(&node, registered_at).await {
             node.fail(format!("the node's identity: {why}"));
@@ -530,7 +560,7 @@ impl Node {
                 .map(|why| Problem { stops_writes: false, ..Problem::new(Memory, why) }),
             clocks::problem(&inner.clock),
         ];
-        found.into_iter().flatten().chain(inner.router.stalled_replays()).collect()
+        found.into_iter().flatten().chain(inner.router.problems()).collect()
     }
 
     fn check(&self, matters: fn(&Problem) -> bool) -> Result<(), String> {
@@ -593,6 +623,20 @@ impl Node {
             voters.iter().filter(|voter| **voter == self.config().node || connected.contains(voter)).count();
         (2 * reached <= voters.len() && self.inner.started.elapsed() >= STARTS_ALONE)
             .then(|| self.inner.last_contact.time_ms())
+    }
+
+    /// Returns the state of the link to the centre, if the node is a site.
+    #[must_use]
+    pub fn uplink_status(&self) -> Option<duet_proto::sites::UplinkStatus> {
+        Some(self.inner.uplink.as_ref()?.status(self.router().site_copies()))
+    }
+
+    pub(crate) fn site_turns(&self) -> &Turns {
+        &self.inner.site_turns
+    }
+
+    pub(crate) fn contacts(&self) -> &Contacts {
+        &self.inner.contacts
     }
 
     pub(crate) fn downtime(&self) -> &Downtime {
@@ -815,6 +859,7 @@ impl Node {
         }
         let mut batch = inner.feeds.save(inner.boot);
         disk_history::save_positions(inner.endpoint.peers(), &mut batch);
+        inner.contacts.save(&inner.router.view(), &mut batch);
         if let Err(error) = inner.store.write(batch) {
             tracing::warn!(%error, "cannot save the latest changes, so watchers may have to read everything again");
         }

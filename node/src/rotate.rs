@@ -198,6 +198,7 @@ mod tests {
                 network: Arc::new(SimNet::new(1).host(self.config.listen.ip())),
                 wall: Arc::new(SystemClock),
                 tls,
+                site_tls: None,
                 seed: Some(1),
                 log_piece_bytes: None,
                 drivers: None,

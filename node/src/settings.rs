@@ -225,6 +225,7 @@ fn router(config: &Resolved, start: Start, build: Build, process: Process) -> Ro
         address: config.advertise.clone(),
         founders: config.founders.iter().map(|(id, address)| Founder { id: *id, address: address.clone() }).collect(),
         founds_open: config.founds_open,
+        uplink: None,
         is_enrolled: config.renewal.is_on,
         site: config.site.clone(),
         dead_after: config.timing.dead_after,

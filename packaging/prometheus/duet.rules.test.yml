@@ -993,3 +993,54 @@ tests:
       - expr: 'ALERTS{alertname="DuetRequestsUnrecorded", alertstate="firing"}'
         eval_time: 25m
         exp_samples: []
+
+  - name: DuetSiteSilent
+    interval: 1m
+    input_series:
+      - series: 'duet_site_contact_timestamp_seconds{job="duet", instance="a:7401", site="shop-1"}'
+        values: '0+0x80'
+      - series: 'duet_site_contact_timestamp_seconds{job="duet", instance="b:7401", site="shop-2"}'
+        values: '0+60x80'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="DuetSiteSilent", alertstate="firing"}'
+        eval_time: 70m
+        exp_samples:
+          - labels: 'ALERTS{alertname="DuetSiteSilent", alertstate="firing", severity="warning", job="duet", site="shop-1"}'
+            value: 1
+      - expr: 'ALERTS{alertname="DuetSiteSilent", alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: []
+
+  - name: DuetSiteBacklog
+    interval: 1m
+    input_series:
+      - series: 'duet_site_waiting{job="duet", instance="a:7401", site="shop-1"}'
+        values: '5000+0x40'
+      - series: 'duet_site_waiting{job="duet", instance="b:7401", site="shop-2"}'
+        values: '5000-500x10 0+0x30'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="DuetSiteBacklog", alertstate="firing"}'
+        eval_time: 35m
+        exp_samples:
+          - labels: 'ALERTS{alertname="DuetSiteBacklog", alertstate="firing", severity="warning", job="duet", site="shop-1"}'
+            value: 1
+      - expr: 'ALERTS{alertname="DuetSiteBacklog", alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: []
+
+  - name: DuetSiteWritesRefused
+    interval: 1m
+    input_series:
+      - series: 'duet_site_refused{job="duet", instance="a:7401", site="shop-1"}'
+        values: '1+0x20'
+      - series: 'duet_site_refused{job="duet", instance="b:7401", site="shop-2"}'
+        values: '0+0x20'
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="DuetSiteWritesRefused", alertstate="firing"}'
+        eval_time: 10m
+        exp_samples:
+          - labels: 'ALERTS{alertname="DuetSiteWritesRefused", alertstate="firing", severity="warning", job="duet", site="shop-1"}'
+            value: 1
+      - expr: 'ALERTS{alertname="DuetSiteWritesRefused", alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: []

@@ -382,6 +382,33 @@ groups:
           summary: "Deferred writes to {{ $labels.namespace }} have been waiting on {{ $labels.instance }} for over an hour"
           description: "Only this node has them, so do not remove it or wipe its disk. They run when the node reaches a majority of the replicas again; `duet status` on that node says since when it is cut off. `duet deferred {{ $labels.namespace }}` lists them."
 
+      - alert: DuetSiteSilent
+        expr: time() - max by (job, site) (duet_site_contact_timestamp_seconds) > 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The site {{ $labels.site }} has been silent for over an hour"
+          description: "It works with its copies, and its writes wait on its disk. `duet site list` shows its last contact, and `duet status` at the site says why it has no link. If it is gone for good, run `duet site remove {{ $labels.site }}`."
+
+      - alert: DuetSiteBacklog
+        expr: max by (job, site) (duet_site_waiting) > 1000
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The site {{ $labels.site }} is connected, but its writes keep waiting"
+          description: "`duet status` at the site names the obstacle, such as a namespace without a quorum. A narrow link may also be too slow for its writes."
+
+      - alert: DuetSiteWritesRefused
+        expr: max by (job, site) (duet_site_refused) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Writes of the site {{ $labels.site }} were refused"
+          description: "`duet deferred NAMESPACE` at the site lists them with their reasons. Run them again there, or dismiss them."
+
       - alert: DuetDeferredWritesRefused
         expr: sum by (job, namespace) (duet_deferred_refused) > 0
         for: 5m

@@ -3,8 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Mode, NamespaceName, NodeId, Pattern, RightsChange, SettingsPatch, enrolment::EnrolmentAdmin,
-    recovery::RecoveryRequest, snapshot::SnapshotRequest,
+    Mode, NamespaceName, NodeId, Pattern, RightsChange, SettingsPatch,
+    enrolment::{EnrolmentAdmin, Invitee},
+    recovery::RecoveryRequest,
+    snapshot::SnapshotRequest,
 };
 
 /// A request for administration.
@@ -285,6 +287,17 @@ impl Admin {
             | Admin::RaiseRevision { name, .. }
             | Admin::ShowSafeguards { name, .. }
             | Admin::ListComparing { name, .. } => Some(name),
+        }
+    }
+
+    /// Returns whether the request lets another node join.
+    #[must_use]
+    pub fn adds_node(&self) -> bool {
+        match self {
+            Admin::Enrolment(request) => {
+                matches!(**request, EnrolmentAdmin::Invite { invitee: Invitee::Node { .. }, .. })
+            }
+            _ => matches!(self, Admin::AddNode { .. } | Admin::ReplaceNode { .. }),
         }
     }
 

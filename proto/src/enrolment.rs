@@ -130,6 +130,7 @@ pub enum Invitee {
 impl fmt::Display for Invitee {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Invitee::Client { name, role: Role::Site } => write!(f, "site {name}"),
             Invitee::Client { name, role } => write!(f, "client {name} with the role {role}"),
             Invitee::Node { signer, replaces, forgets } => {
                 f.write_str(match signer {

@@ -87,6 +87,9 @@ pub struct QuorumView {
 impl fmt::Display for QuorumView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+        if *self == QuorumView::default() {
+            return f.write_str("no voter can be reached; a site needs its link to the centre for that");
+        }
         // A quorum read of an eventual namespace has no term.
         if self.term == 0 {
             return write!(f, "reachable [{}] of members [{}]", list(&self.reachable), list(&self.voters));

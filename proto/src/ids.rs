@@ -263,6 +263,8 @@ pub enum Role {
     Client,
     /// May do everything, including administration.
     Admin,
+    /// A site of this cluster. It may hold and write the keys that it was granted, also if the cluster is open.
+    Site,
 }
 
 impl fmt::Display for Role {
@@ -270,6 +272,7 @@ impl fmt::Display for Role {
         f.write_str(match self {
             Role::Client => "client",
             Role::Admin => "admin",
+            Role::Site => "site",
         })
     }
 }

@@ -58,6 +58,7 @@ mod rights;
 pub mod row;
 mod rules;
 mod settings;
+pub mod sites;
 pub mod snapshot;
 mod stamp;
 mod status;

@@ -106,6 +106,16 @@ pub const ADDITION_ID_MS: u64 = 3600 * 1000;
 pub const OUTBOX_WRITES: u64 = 10_000_000;
 /// The size of these writes, in bytes.
 pub const OUTBOX_BYTES: u64 = 8 << 30;
+/// Namespaces that one site holds.
+pub const SITE_NAMESPACES: usize = 256;
+/// The writes in one replay.
+pub const REPLAYED_WRITES: usize = 1024;
+/// The report of a site, in bytes.
+pub const SITE_REPORT: usize = 256;
+/// The starts of one site whose marks a namespace keeps.
+pub const SITE_STARTS: usize = 30_000;
+/// The refused writes of one site that a namespace keeps whole, in bytes. As many bytes again remain for their numbers alone.
+pub const SITE_REFUSAL_BYTES: usize = 16 << 20;
 /// Timestamps in one request.
 pub const TIMESTAMPS: u32 = 1 << 20;
 

@@ -58,6 +58,12 @@ tagged! {
         optional 23 => date_ms: Option<u64>,
         /// If the clocks of most nodes were set: the date of the last change, and the milliseconds by which it has set them forward.
         optional 24 => clock_change: Option<(u64, i64)>,
+        /// If it is a site, the state of its link.
+        optional 25 => uplink: Option<crate::sites::UplinkStatus>,
+        /// The sites that it has served. Only administrators get them.
+        optional 26 => sites: Vec<crate::sites::Contact>,
+        /// The address of its tunnel for sites, if it has one.
+        optional 27 => tunnel: Option<String>,
     }
 }
 

@@ -157,6 +157,8 @@ pub enum Query {
     /// The same with all details, for the tickets of a node. Another node than that one answers from its replica, which has
     /// only the refusals.
     Tickets(NamespaceName, NodeId, OutboxRequest),
+    /// A request of a site.
+    Site(Box<crate::sites::SiteRequest>),
 }
 
 /// An operation on the data of a namespace.

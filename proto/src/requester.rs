@@ -68,6 +68,12 @@ impl Requester {
         }
     }
 
+    /// Returns the name of the site, if the requester is one.
+    #[must_use]
+    pub fn site(&self) -> Option<&str> {
+        if let Who::Client { name, role: Role::Site } = &self.who { Some(name) } else { None }
+    }
+
     /// Returns whether the requester may do everything: it is a node, or its certificate has the role admin.
     #[must_use]
     pub fn rules_cluster(&self) -> bool {

@@ -106,6 +106,8 @@ pub enum Response {
     LateHolders(Vec<NodeId>),
     /// To `Tickets`.
     Tickets(Box<DetailedPage>),
+    /// To `Site`.
+    Site(Box<crate::sites::SiteAnswer>),
 }
 
 /// Returns a function that takes the content from a [`Response`] of one kind, such as `content!(Status)`.
@@ -203,8 +205,7 @@ pub enum Outcome {
     Deferred(Ticket),
     /// A page of a list of keys.
     Listed(Box<KeyPage>),
-    /// To a `Replay` of fresh writes. It never leaves its node.
-    #[serde(skip)]
+    /// To a `Replay` of fresh writes.
     Fresh(Box<FreshResults>),
 }
 

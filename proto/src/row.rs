@@ -174,6 +174,24 @@ pub fn life_key(key: &[u8]) -> Bytes {
     tagged(key, LIFE, 0).into()
 }
 
+/// Returns the key under which a feed names a new deadline of a lifetime. No record has it, and no watcher hears of it.
+#[must_use]
+pub fn renewal_key(life_key: &[u8]) -> Bytes {
+    [life_key, &[u8::MAX]].concat().into()
+}
+
+/// Returns whether a key of a feed is a [`renewal_key`].
+#[must_use]
+pub fn is_renewal(key: &[u8]) -> bool {
+    key.strip_suffix(&[u8::MAX]).is_some_and(is_life)
+}
+
+/// Returns the key of the record that makes a namespace the copy of a site, and says what it holds.
+#[must_use]
+pub fn copy_state_key() -> Bytes {
+    [OUTBOX_MARKS, &[u8::MAX]].concat().into()
+}
+
 /// Returns the rows of the elements of a key, for the types from `first` to `last`.
 #[must_use]
 pub fn rows_of_kinds(key: &[u8], first: Kind, last: Kind) -> KeyRange {

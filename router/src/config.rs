@@ -38,6 +38,8 @@ pub struct Config {
     pub founds_open: bool,
     /// Whether the cluster renews the certificate of this node. It then has invitations, even if the catalog has no signer yet.
     pub is_enrolled: bool,
+    /// The link to its centre, if the cluster is a site.
+    pub uplink: Option<std::sync::Arc<dyn crate::Uplink>>,
     /// The place of this node.
     pub site: Site,
     /// The time of silence after which the replicas of a node are replaced.

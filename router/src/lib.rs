@@ -17,6 +17,7 @@
 //! | `cluster` | `Cluster` | admission, the local catalog, voters, the health of nodes | the engines |
 //! | `upgrade` | | the feature level, and the barrier for old levels | `cluster` |
 //! | `serve` | `Serving` | the requests of clients, in four steps | `cluster` |
+//! | `site` | `Following` | the copies of a site, and the requests for them | `serve` |
 //! | `placement` | `Placer` | where replicas and leaders belong | `cluster` |
 //! | `replicas` | `Replicas` | the reconciler, switches, late writes, fallback copies | `serve`, `placement` |
 //! | `rescue` | `Rescue` | snapshots, dumps, recovery | `serve`, `replicas` |
@@ -60,11 +61,17 @@ mod replicas;
 mod rescue;
 mod router;
 mod serve;
+mod site;
 mod tasks;
 mod upgrade;
 
 pub use catalog::{Entry, NamespaceState, Secret, View, plan::enrolment::Newcomer};
-pub use cluster::{admission::PeerLink, enrolment::KeyRegistry, monitor::Sensors};
+pub use cluster::{
+    admission::PeerLink,
+    copies::{Unanswered, Uplink},
+    enrolment::KeyRegistry,
+    monitor::Sensors,
+};
 pub use config::{Config, Founder};
 pub use duet_gate::Planted as GatePlanted;
 pub use metrics::Metrics;

@@ -170,6 +170,32 @@ pub enum Planted {
     NewZonesTakeReplicas,
     /// Gives a new zone a vote in the catalog, although another zone loses its majority.
     NewZonesTakeVotes,
+    /// Continues the copy of a site at the present, although the feed has lost the changes in between.
+    SitesSkipGaps,
+    /// Answers a site from any replica, even if that is behind the site's copy.
+    SitesGoBack,
+    /// Shows each page of a comparison at once.
+    SitesShowPages,
+    /// Numbers the writes of a site on from those on its disk.
+    SitesKeepTheirSeries,
+    /// Answers the write of a site before its copy has it.
+    SiteSalesVanish,
+    /// Tells a site only the refusals of the last replay.
+    SiteRefusalsOfLastReplay,
+    /// Replays the additions of a site without ids.
+    SiteAdditionsWithoutIds,
+    /// Ignores the marks that eventual members have written for a site, once the namespace is strong.
+    SiteMarksOfOneMode,
+    /// Lets all eventual members write the same record for the mark of a site.
+    OneMarkForAllMembers,
+    /// Lets the put of a site bring a value back that the centre has deleted.
+    SitePutsUndoDeletes,
+    /// Leaves the value that a second member has written when it repeated only the first writes of a site.
+    SiteRepetitionsHidePuts,
+    /// Takes the writes of a site for booked if a mark covers them, although the process has never sent them.
+    SitesTrustAnyMark,
+    /// Takes the name of a mark from the replay of a site.
+    SitesNameTheirMarks,
     /// A bug of the gate.
     Gate(duet_gate::Planted),
 }

@@ -12,6 +12,7 @@ use duet_proto::{
     audit::AuditEvent,
     deferred::{OutboxPage, OutboxRequest, OutboxStatus},
     planted_bug,
+    sites::{CopyStatus, SiteAnswer, SiteRequest},
 };
 use duet_store::{Committer, NodeClock};
 use tokio::{sync::watch, time::Instant};
@@ -33,9 +34,10 @@ use crate::{
     replicas::{Replicas, switch_status},
     rescue::{Rescue, recovery, snapshots},
     serve::{
-        Serving, dispatch, outbox, storage,
+        Serving, dispatch, outbox, sites, storage,
         timestamps::{self, Timestamps},
     },
+    site::{Following, requests},
     tasks::{self, Queues},
     upgrade,
 };
@@ -48,6 +50,8 @@ pub struct Router {
     pub(crate) placer: Arc<Placer>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) rescue: Arc<Rescue>,
+    /// `None` unless the node is a site.
+    pub(crate) following: Option<Arc<Following>>,
 }
 
 impl Router {
@@ -72,7 +76,7 @@ impl Router {
         peers: impl FnMut(&BTreeMap<NodeId, Vec<String>>) + Send + 'static,
     ) -> (Router, impl Future<Output = Error> + Send + 'static) {
         let (cluster, questions) = Cluster::new(config, strong, eventual, clock, committer, &link);
-        let (timestamps, requests) = Timestamps::new();
+        let (timestamps, asked) = Timestamps::new();
         let serving = Serving::new(&cluster, timestamps);
         let placer = Placer::new(&cluster);
         let replicas = Replicas::new(&serving, &placer, &link);
@@ -86,10 +90,13 @@ impl Router {
         if cluster.config.start.level.is_served() && cluster.view().cluster_level().level.is_served() {
             cluster.barrier.open();
         }
-        let unreadable = serving.load_outboxes().err();
+        let loaded = serving
+            .load_outboxes()
+            .and_then(|()| Following::load(&serving).map_err(|error| error.at(cluster.config.me)));
+        let (following, unreadable) = loaded.map_or_else(|error| (None, Some(error)), |following| (following, None));
 
-        let router = Router { cluster, serving, placer, replicas, rescue };
-        let queues = Queues { questions, timestamps: requests };
+        let router = Router { cluster, serving, placer, replicas, rescue, following };
+        let queues = Queues { questions, timestamps: asked };
         (router.clone(), tasks::run(router, unreadable, link, queues, peers))
     }
 
@@ -115,6 +122,9 @@ impl Router {
     /// members if this node is not one. Requests that are too large or change the catalog are
     /// refused.
     pub async fn call(&self, request: &DataRequest, deadline: Instant) -> Result<Answer, Error> {
+        if let Some(copy) = self.cluster.copy(&request.namespace) {
+            return Box::pin(requests::call(&self.serving, &copy, None, request, deadline)).await;
+        }
         dispatch::call(&self.serving, request, deadline).await
     }
 
@@ -129,7 +139,48 @@ impl Router {
         deadline: Instant,
     ) -> Result<Answer, Error> {
         self.cluster.barrier.pass(&self.cluster.catalog, deadline).await?;
+        if let Some(copy) = self.cluster.copy(&request.namespace) {
+            return Box::pin(requests::call(&self.serving, &copy, Some(client), request, deadline)).await;
+        }
         outbox::write(&self.serving, client, request, self.call(request, deadline), deadline).await
+    }
+
+    /// Returns whether this node is a site, and a namespace is its copy of one at the centre.
+    #[must_use]
+    pub fn is_copy(&self, name: &NamespaceName) -> bool {
+        self.cluster.copy(name).is_some()
+    }
+
+    /// Returns the copies of this site.
+    #[must_use]
+    pub fn site_copies(&self) -> Vec<CopyStatus> {
+        self.following.as_ref().map(|following| following.copies()).unwrap_or_default()
+    }
+
+    /// Answers a member's part of a site's request. The node that knows the site has checked its permissions.
+    ///
+    /// # Errors
+    /// Those of a read.
+    pub async fn serve_site(&self, request: &SiteRequest, deadline: Instant) -> Result<SiteAnswer, Error> {
+        self.cluster.barrier.pass(&self.cluster.catalog, deadline).await?;
+        match request {
+            SiteRequest::Fetch(fetch) => sites::fetch(&self.serving, fetch, deadline).await.map(SiteAnswer::Fetched),
+            SiteRequest::Check(check) => sites::check(&self.serving, check, deadline).await.map(SiteAnswer::Checked),
+            SiteRequest::Listen(_) => Err(Error::InvalidRequest { why: "only a site can listen".into() }),
+        }
+    }
+
+    /// Waits until the view has all changes of the catalog that were complete before the call.
+    ///
+    /// # Errors
+    /// If the catalog has no quorum.
+    pub async fn refresh_view(&self, deadline: Instant) -> Result<(), Error> {
+        self.cluster.catalog.refresh(deadline).await
+    }
+
+    /// Waits until a view passes a test, or until the deadline.
+    pub async fn await_view(&self, deadline: Instant, holds: impl Fn(&View) -> bool) {
+        self.cluster.catalog.view.until(deadline, holds).await;
     }
 
     /// Lists or dismisses the deferred writes of a node. The caller checks the permissions.
@@ -159,10 +210,11 @@ impl Router {
         self.serving.deferred_writes(name)
     }
 
-    /// Returns the replays of deferred writes that make no progress.
+    /// Returns the replays of deferred writes that make no progress, and the copies that a site cannot create.
     #[must_use]
-    pub fn stalled_replays(&self) -> Vec<duet_proto::Problem> {
-        outbox::problems(&self.serving)
+    pub fn problems(&self) -> Vec<duet_proto::Problem> {
+        let of_site = self.following.iter().flat_map(|following| following.problems());
+        outbox::problems(&self.serving).into_iter().chain(of_site).collect()
     }
 
     /// Returns the outboxes that have writes, or would get some without a quorum.
@@ -200,6 +252,16 @@ impl Router {
         let cluster = &self.cluster;
         if !matches!(admin, Admin::SetLevel { .. }) {
             cluster.barrier.pass(&cluster.catalog, deadline).await?;
+        }
+        if let Some(name) = admin.namespace().filter(|name| admin.is_write() && self.is_copy(name))
+            && !matches!(admin, Admin::ChangeRights { .. })
+        {
+            return Err(Error::InvalidRequest {
+                why: format!("{name} is a copy; change it at the centre of this site"),
+            });
+        }
+        if cluster.config.uplink.is_some() && admin.adds_node() {
+            return Err(Error::InvalidRequest { why: "this cluster is a site, and a site has only one node".into() });
         }
         let id = options.namespace_id;
         let is_local = options.freshness == Freshness::IfPossible && !admin.is_write();

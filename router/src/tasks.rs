@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use duet_proto::{Error, NodeId};
+use futures::future::OptionFuture;
 use tokio::sync::mpsc;
 
 use crate::{
@@ -63,7 +64,8 @@ pub(crate) async fn run(
 }
 
 /// Runs the tasks that need a served feature level.
-async fn run_behind_barrier(Router { cluster, serving, placer, replicas, rescue }: &Router, queues: Queues) -> Error {
+async fn run_behind_barrier(router: &Router, queues: Queues) -> Error {
+    let Router { cluster, serving, placer, replicas, rescue, following } = router;
     cluster.barrier.opened().await;
     tokio::select! {
         biased;
@@ -80,6 +82,7 @@ async fn run_behind_barrier(Router { cluster, serving, placer, replicas, rescue 
         error = conflicts::run(serving) => error,
         error = freshness::run(serving) => error,
         error = outbox::run(serving) => error,
+        Some(error) = OptionFuture::from(following.as_ref().map(|following| following.run())) => error,
         error = count_periods(cluster) => error,
     }
 }

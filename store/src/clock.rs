@@ -131,7 +131,11 @@ impl NodeClock {
     #[must_use]
     pub fn latest_ms(&self) -> u64 {
         let now_ms = self.now_ms();
-        if self.standing() == Standing::Confirmed { now_ms } else { now_ms.max(self.steps().time_of(self.wall_ms())) }
+        if self.standing() == Standing::Confirmed || self.has_centre() {
+            now_ms
+        } else {
+            now_ms.max(self.steps().time_of(self.wall_ms()))
+        }
     }
 
     /// Returns the date of the present time.
@@ -264,6 +268,22 @@ impl NodeClock {
     /// Compares the clocks of all nodes, as far as they have answered.
     pub fn compare(&self) {
         self.time().compare(self.wall.now_ms(), self.steady_ms());
+    }
+
+    /// Lets the time of a site ignore the wall clock. Until its centre tells the time, it continues from the disk.
+    pub fn await_centre(&self) {
+        self.time().await_centre();
+    }
+
+    /// Returns whether the node is a site.
+    #[must_use]
+    pub fn has_centre(&self) -> bool {
+        self.time().has_centre()
+    }
+
+    /// Takes the time that the centre has told.
+    pub fn follow_centre(&self, time_ms: u64) {
+        self.time().follow_centre(time_ms, self.steady_ms());
     }
 
     /// Lets the time follow each jump of the wall clock. Only a planted bug does this.

@@ -50,6 +50,10 @@ pub const STARTS: &[u8] = b"starts";
 pub const POSITIONS: &[u8] = b"positions";
 /// In `node`, before the rows of deferred writes.
 pub const OUTBOX: &[u8] = b"outbox/";
+/// The prefix of the rows in which a site keeps its grants, and the pages that it cannot show yet.
+pub const SITE: &[u8] = b"site/";
+/// In `node`: the last contacts with the sites of this cluster.
+pub const CONTACTS: &[u8] = b"contacts";
 /// The prefix of the feeds that a clean stop has saved.
 pub const FEED: &[u8] = b"feed/";
 

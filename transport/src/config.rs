@@ -174,6 +174,27 @@ impl Default for Limits {
     }
 }
 
+impl Limits {
+    /// Returns the limits for the connection of a site. Its link may be metered, so an idle one sends only enough to keep a NAT
+    /// open. A node ends such a connection at once if its key is revoked.
+    #[must_use]
+    pub fn for_sites(self) -> Limits {
+        let max_age = Duration::from_secs(12 * 3600);
+        Limits { idle: Duration::from_secs(80), keep_alive: Duration::from_secs(25), max_age, ..self }
+    }
+}
+
+/// The beginning of a site's first connection id. A node must choose the idle time before it knows the client.
+pub(crate) const SITE_MARK: &[u8; 8] = b"duetsite";
+
+/// Returns quinn's settings for one side of a site's connection. Only the site sends keep-alives, and no side probes the path.
+pub(crate) fn quiet_transport(limits: &Limits, is_site: bool) -> Arc<TransportConfig> {
+    let limits = limits.for_sites();
+    let mut config = usual_transport(&limits, false);
+    config.keep_alive_interval(is_site.then_some(limits.keep_alive)).mtu_discovery_config(None);
+    Arc::new(config)
+}
+
 /// One-way streams that each side of a new connection may have open. They carry flows, or large frames.
 pub(crate) const STREAMS: u32 = 16;
 /// The flow-control window of each stream.
@@ -202,6 +223,10 @@ pub(crate) fn allow_streams(connection: &quinn::Connection, streams: usize) {
 /// Returns quinn's settings. By default, quinn leaves some of them unlimited. `signals` says whether
 /// this side accepts datagrams.
 pub(crate) fn transport(limits: &Limits, signals: bool) -> Arc<TransportConfig> {
+    Arc::new(usual_transport(limits, signals))
+}
+
+fn usual_transport(limits: &Limits, signals: bool) -> TransportConfig {
     let mut config = TransportConfig::default();
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(DATAGRAM);
@@ -218,7 +243,7 @@ pub(crate) fn transport(limits: &Limits, signals: bool) -> Arc<TransportConfig> 
         .initial_rtt(Duration::from_millis(50))
         .mtu_discovery_config(Some(mtu))
         .datagram_receive_buffer_size(signals.then_some(SIGNALS));
-    Arc::new(config)
+    config
 }
 
 /// Returns the settings of a socket. A node signs stateless resets with the key `resets`. After a

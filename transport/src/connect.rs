@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use duet_proto::{
-    ClockSteps, ClusterName, NodeId,
+    ClockSteps, ClusterName, NodeId, Role,
     founding::{Founding, GreetingFields},
     frame::{self, ALPN_CLIENT, Hello, Welcome},
     limits::{CLIENT_FRAME, INLINE_VALUE},
@@ -283,6 +283,12 @@ impl Connector {
         let tls = self.0.tls.read().clone();
         let mut client = tls.client(&[ALPN_CLIENT])?;
         client.transport_config(config::transport(&self.0.limits, false));
+        if self.0.identity.role() == Some(Role::Site) {
+            let marked = || quinn::ConnectionId::new(&[&config::SITE_MARK[..], &rand::random::<[u8; 12]>()].concat());
+            client
+                .transport_config(config::quiet_transport(&self.0.limits, true))
+                .initial_dst_cid_provider(Arc::new(marked));
+        }
         let mut left = self.0.resolver.resolve(address, None).await.map_err(failed)?.into_iter();
         let mut last = failed(io::Error::from(io::ErrorKind::NotFound));
         let mut attempts = JoinSet::new();
@@ -571,6 +577,17 @@ impl Connection {
     #[must_use]
     pub fn clock_steps(&self) -> &ClockSteps {
         &self.0.time.steps
+    }
+
+    /// Returns the number of datagrams that have arrived.
+    #[must_use]
+    pub fn datagrams(&self) -> u64 {
+        self.0.quic.0.stats().udp_rx.datagrams
+    }
+
+    /// Ends the connection for all clones, because the node has fallen silent.
+    pub fn give_up(&self) {
+        Refusal::Timeout.close(&self.0.quic.0);
     }
 
     /// Returns QUIC's estimate of the round-trip time.

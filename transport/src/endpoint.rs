@@ -85,6 +85,7 @@ struct Shared {
     peers: Peers,
     service: ClientService,
     reception: Reception,
+    for_sites: parking_lot::Mutex<Arc<quinn::ServerConfig>>,
     /// The keys that get no connection as clients.
     refused_keys: RefusedKeys,
     /// Closed once the endpoint accepts no further connections.
@@ -116,6 +117,7 @@ impl Endpoint {
         }
         let node = me.node_id().ok_or_else(|| StartError::NotANode(me.clone()))?;
         let server = server_config(&tls, &limits)?;
+        let for_sites = config_for_sites(&server, &limits).into();
         let peer_tls = Arc::new(PeerTls::new(&tls, &limits)?);
         let failed = |source| StartError::Listen { address: listen, source };
         let socket = network.bind(listen).map_err(failed)?;
@@ -132,6 +134,7 @@ impl Endpoint {
         let (reception, applicants) = Reception::new(&tls, dialer)?;
         let shared = Arc::new(Shared {
             reception,
+            for_sites,
             refused_keys: RefusedKeys::new(tls.clone()),
             peers: Peers::new(PeersConfig {
                 me: node,
@@ -238,6 +241,7 @@ impl Endpoint {
         shared.peer_tls.renew(tls, &shared.limits)?;
         shared.reception.renew(tls)?;
         shared.refused_keys.renew(tls.clone());
+        *shared.for_sites.lock() = config_for_sites(&server, &shared.limits);
         shared.endpoint.set_server_config(Some(server));
         for connection in shared.peers.connections().into_iter().chain(shared.service.connections()) {
             if tls::is_revoked(&connection, tls.revoked()) {
@@ -316,6 +320,13 @@ fn server_config(tls: &Tls, limits: &Limits) -> Result<quinn::ServerConfig, TlsE
     Ok(server)
 }
 
+/// Returns the same for sites. A NAT may give them another port at any time.
+fn config_for_sites(usual: &quinn::ServerConfig, limits: &Limits) -> Arc<quinn::ServerConfig> {
+    let mut server = usual.clone();
+    server.transport_config(config::quiet_transport(limits, false)).migration(true);
+    Arc::new(server)
+}
+
 async fn accept_all(shared: Arc<Shared>) {
     while let Some(incoming) = shared.endpoint.accept().await {
         add(&shared.counters.handshakes, 1);
@@ -357,8 +368,10 @@ async fn accept_connection(shared: Arc<Shared>, incoming: quinn::Incoming, permi
 async fn complete_handshake(shared: &Shared, incoming: quinn::Incoming) -> Result<(), Refusal> {
     let handshake = |e: quinn::ConnectionError| Refusal::of(&e).unwrap_or(Refusal::Interrupted);
     let is_applicant = is_enrolment(&incoming);
+    let is_site = incoming.orig_dst_cid().starts_with(config::SITE_MARK);
     let connecting = match is_applicant {
         true => incoming.accept_with(shared.reception.config().ok_or(Refusal::Interrupted)?),
+        false if is_site => incoming.accept_with(shared.for_sites.lock().clone()),
         false => incoming.accept(),
     };
     let connecting = connecting.map_err(handshake)?;

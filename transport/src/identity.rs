@@ -125,7 +125,8 @@ impl FromStr for Identity {
                 let (name, role) = match rest.split_once('?') {
                     None | Some((_, "role=client")) => (rest.trim_end_matches("?role=client"), Role::Client),
                     Some((name, "role=admin")) => (name, Role::Admin),
-                    Some(_) => return Err(wrong("the role is neither client nor admin")),
+                    Some((name, "role=site")) => (name, Role::Site),
+                    Some(_) => return Err(wrong("the role is not client, admin or site")),
                 };
                 Identity::client(cluster, name, role)
             }

@@ -108,7 +108,7 @@ impl Registry {
 fn displaced(all: &BTreeMap<usize, Registered>, new: &Principal) -> Option<usize> {
     const RESERVED: usize = 4;
     let reserved = |principal: &Principal| {
-        if matches!(principal, Principal::Client { role: Role::Client, .. }) { 0 } else { RESERVED }
+        if matches!(principal, Principal::Client { role: Role::Client | Role::Site, .. }) { 0 } else { RESERVED }
     };
     // For each client, the number of its connections, and the latest one.
     let mut held = std::collections::HashMap::new();
@@ -144,9 +144,9 @@ impl ClientService {
 
     /// Returns when the client of a new connection is asked to leave it. The time is random, so
     /// that clients that connected together do not leave together.
-    fn goodbye_time(&self, now: Instant) -> Instant {
+    fn goodbye_time(&self, now: Instant, max_age: Duration) -> Instant {
         let mut random = self.random.lock();
-        now + self.limits.max_age.mul_f64(random.random_range(0.6..0.7))
+        now + max_age.mul_f64(random.random_range(0.6..0.7))
     }
 
     /// Returns all open connections.
@@ -531,6 +531,7 @@ pub(crate) async fn admit(
     };
     write_frame(&mut send, greeting).await.map_err(|_| Refusal::Interrupted)?;
     let began = Instant::now();
+    let limits = if identity.role() == Some(Role::Site) { service.limits.for_sites() } else { service.limits };
     tokio::spawn(write(slot, send, queue.small.clone(), large_answers, queue.flow.clone(), no_more));
     let both = [memory(service.limits.big_requests / LARGE_SHARES), service.large.clone()];
     tokio::spawn(receive_large(connection.clone(), both, large_in, service.counters.clone()));
@@ -539,8 +540,8 @@ pub(crate) async fn admit(
         remote: connection.remote_address(),
         reader,
         large,
-        goodbye: Some(service.goodbye_time(began)),
-        ends: began + service.limits.max_age,
+        goodbye: Some(service.goodbye_time(began, limits.max_age)),
+        ends: began + limits.max_age,
         timer: Box::pin(sleep_until(began)),
         stream_ended: false,
         stay: told,

@@ -13,6 +13,7 @@ import { quotasPage } from "./quotas.js";
 import { address, failure, waiting } from "./parts.js";
 import { conflictsPage } from "./conflicts.js";
 import { deferredPage } from "./deferred.js";
+import { sitesPage } from "./sites.js";
 import { switchPage } from "./switch.js";
 import { counted, list, sentence, title } from "./words.js";
 
@@ -21,6 +22,7 @@ const PAGES = {
   "": overviewPage,
   nodes: nodesPage,
   node: nodePage,
+  sites: sitesPage,
   permissions: permissionsPage,
   quotas: quotasPage,
   audit: auditPage,
@@ -31,7 +33,7 @@ const PAGES = {
   deferred: withNamespace(deferredPage),
 };
 
-const SECTIONS = [["", "Namespaces"], ["nodes", "Nodes"], ["permissions", "Permissions"], ["quotas", "Quotas"], ["audit", "Audit"]];
+const SECTIONS = [["", "Namespaces"], ["nodes", "Nodes"], ["sites", "Sites"], ["permissions", "Permissions"], ["quotas", "Quotas"], ["audit", "Audit"]];
 
 let open = {};
 let cluster = null;
@@ -70,6 +72,7 @@ function firstLine({ value, error, at }) {
     ([trouble, groups]) => `${trouble}: ${list(groups.flatMap((group) => group.namespaces).map(title))}.`,
   );
   if (troubles.length) return line(value.affected[0].failing ? "bad" : "warning", troubles.join(" "), link);
+  if (value.centre?.connected_to === null) return line("warning", "This site has no link to its centre. It serves its copies, and takes eventual and deferred writes.", link);
   if (value.problems.length) return line("warning", `No namespace is affected, but the cluster has ${counted(value.problems.length, "problem")}.`, link);
   const served = value.namespaces.filter(({ name }) => name !== "_system").length;
   return line("good", `Healthy. ${counted(served, "namespace")} on ${counted(value.nodes.length, "node")}.`);

@@ -48,6 +48,7 @@ impl Session {
             "values" => folder::values(client, read(body)?).await,
             "audit" => audit::page(client, read(body)?).await,
             "quotas" => quotas::list(client, read(body)?).await,
+            "sites" => Ok(serde_json::json!(duet_report::collect::sites(client).await?)),
             "load" if let Some(recorder) = &self.recorder => recorder.chart(client, read(body)?).await,
             _ => Err(Failure::new(StatusCode::NOT_FOUND, "not_found", "there is no such call; load the page again")),
         }

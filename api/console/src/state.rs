@@ -73,8 +73,9 @@ impl Observer {
         };
         let line = |row: &NamespaceRow| {
             let replicas = || row.members.iter().filter_map(|member| member.replica.as_ref());
+            let copy = report.centre.iter().flat_map(|centre| &centre.copies).find(|copy| copy.namespace == row.name);
             json!({
-                "name": row.name, "mode": row.mode, "phase": row.phase,
+                "name": row.name, "mode": copy.and_then(|copy| copy.mode).unwrap_or(row.mode), "phase": row.phase,
                 "members": row.members.len(), "answering": replicas().count(),
                 "keys": replicas().map(|replica| replica.keys).max(),
                 "traffic": traffic(row),
@@ -89,6 +90,7 @@ impl Observer {
             "problems": report.problems,
             "notes": report.notes,
             "deferred": report.deferred,
+            "centre": report.centre,
             "nodes": Vec::from_iter(report.nodes.iter().map(node)),
             "namespaces": Vec::from_iter(report.namespaces.iter().map(line)),
             "namespace": shown.map(|row| json!({ "row": row, "traffic": traffic(row), "details": details })),

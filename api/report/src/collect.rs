@@ -6,8 +6,11 @@ use std::{
 };
 
 use duet_client::{Client, ClientError, Topology};
-use duet_proto::{Balance, Class, Mode, NamespaceName, NodeId, NodeReport, NodeStatus, Phase};
-use duet_routing::Routed;
+use duet_proto::{
+    Admin, Balance, Class, Mode, NamespaceName, NodeId, NodeReport, NodeStatus, Phase, Response,
+    enrolment::EnrolmentAdmin,
+};
+use duet_routing::{AdminHandle, NodeAnswer, Routed};
 use futures::{StreamExt, future::join_all, stream};
 
 use crate::{
@@ -15,6 +18,7 @@ use crate::{
     advice::advice,
     costs::costs,
     plan::Plan,
+    sites::Fleet,
     status::{Report, assemble},
     statuses,
     stoppable::Stoppable,
@@ -92,6 +96,16 @@ async fn reports(client: &Client) -> Result<(Topology, Reports), ClientError> {
         reports.entry(node.id).or_insert_with(why);
     }
     Ok((topology, reports))
+}
+
+/// Returns the sites of a centre.
+pub async fn sites(client: &Client) -> Result<Fleet, ClientError> {
+    let list = Admin::Enrolment(EnrolmentAdmin::List.into());
+    let enrolments = match AdminHandle::new(client.routing()).run(list).await? {
+        NodeAnswer { response: Response::Enrolments(all), .. } => all,
+        other => return Err(other.unexpected()),
+    };
+    Ok(Fleet::new(&enrolments, &reports(client).await?.1))
 }
 
 /// Returns the report with the newest catalog.

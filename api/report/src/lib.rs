@@ -22,6 +22,7 @@ pub mod past;
 pub mod plan;
 #[cfg(any(test, feature = "samples"))]
 pub mod samples;
+pub mod sites;
 pub mod slow;
 pub mod status;
 pub mod stoppable;

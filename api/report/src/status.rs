@@ -7,6 +7,7 @@
 
 mod assemble;
 mod behind;
+mod centre;
 mod certificates;
 mod conflicts;
 mod deferred;
@@ -29,6 +30,7 @@ use serde::Serialize;
 
 pub(crate) use self::{assemble::assemble, behind::is_far};
 pub use self::{
+    centre::Centre,
     deferred::DeferredCounts,
     eventual::{Convergence, Eventual},
     quotas::{Quotas, Used, used},
@@ -66,6 +68,8 @@ pub struct Report {
     pub conflicts: BTreeMap<String, u64>,
     /// The deferred writes of each namespace that accepts or lists some.
     pub deferred: BTreeMap<String, DeferredCounts>,
+    /// The link to the centre, if the cluster is a site.
+    pub centre: Option<Centre>,
     /// The cluster's feature level; `None` if no node has reported it.
     pub upgrade: Option<Plan>,
     /// The quotas and the use of the namespaces that have any.
@@ -244,6 +248,7 @@ impl Report {
             lacks_snapshot: false,
             conflicts: BTreeMap::new(),
             deferred: BTreeMap::new(),
+            centre: None,
             upgrade: None,
             quotas: BTreeMap::new(),
             exists,
@@ -327,7 +332,8 @@ impl Report {
 
     /// Returns the notes that even the summary shows.
     fn first_notes(&self) -> Vec<String> {
-        let mut lines = self.redundancy.lines();
+        // A site has one node on purpose.
+        let mut lines = self.centre.as_ref().map_or_else(|| self.redundancy.lines(), |centre| vec![centre.line()]);
         if self.lacks_snapshot {
             lines
                 .push("there is no complete snapshot from the last 26 hours; see `duet snapshot save --help`".into());

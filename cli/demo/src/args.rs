@@ -17,6 +17,9 @@ pub struct Playground {
     /// Number of nodes, 1 to 9 [default: 3, or as many as the directory already has]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=9))]
     pub nodes: Option<u32>,
+    /// Number of sites, up to 9, which may hold and write all namespaces; those in the directory start in any case
+    #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u32).range(..=9))]
+    pub sites: u32,
     /// Directory for configuration, certificates, logs and data
     #[arg(long, default_value = DEFAULT_DIR, value_name = "DIR")]
     pub dir: PathBuf,
@@ -34,10 +37,10 @@ pub struct Playground {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Outage {
-    /// Cut the links between some nodes of a running playground and the others
+    /// Cut the links between some nodes or sites of a running playground and the others
     Cut {
-        /// Ids of the nodes on one side, separated by commas
-        #[arg(required = true, value_delimiter = ',', value_name = "ID")]
+        /// Ids of the nodes and names of the sites on one side, separated by commas
+        #[arg(required = true, value_delimiter = ',', value_name = "ID", value_parser = crate::playground::sites::parse)]
         nodes: Vec<NodeId>,
         /// Directory of the playground
         #[arg(long, default_value = DEFAULT_DIR, value_name = "DIR")]

@@ -13,7 +13,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 7] = [
     ("Getting started", &["playground", "demo", "join", "context", "completion", "version"]),
     ("Data", &["put", "get", "del", "scan", "expire", "add", "set", "map", "watch", "conflicts", "deferred"]),
     ("Coordination", &["cas", "txn", "lock", "timestamp"]),
-    ("Cluster", &["ns", "node", "balance", "upgrade"]),
+    ("Cluster", &["ns", "node", "site", "balance", "upgrade"]),
     ("Monitoring", &["status", "top", "web", "bench"]),
     ("Backup and recovery", &["rewind", "import", "export", "snapshot", "backup", "restore", "recover"]),
     ("Security", &["whoami", "client", "invitation", "user", "role", "grant", "revoke", "audit", "pki"]),

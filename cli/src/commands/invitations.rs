@@ -3,34 +3,28 @@
 use std::{
     io::{self, IsTerminal},
     net::SocketAddr,
-    time::Duration,
 };
 
 use duet_client::{Class, Client, Identity};
 use duet_command::{
     failure::Failure,
+    inviting::{Invited, ask, invite},
     output::{Printer, counted, moment, say, span, table},
 };
 use duet_proto::{
-    Admin, Grantee, Response, Role,
+    Grantee, Role,
     enrolment::{EnrolmentAdmin, Enrolments, Fingerprint, Invitation, Invitee, KeyOwner},
 };
 use duet_report::status::word;
-use duet_routing::{AdminHandle, NodeAnswer, Routed};
-use duet_transport::enrolment::{Purpose, Token};
+use duet_transport::enrolment::Token;
 use serde_json::{Value, json};
 
-use crate::args::{Clients, Invitations, InviteNode, Terms};
-
-/// The time in which a cluster that was just started can invite.
-const FIRST_START: Duration = Duration::from_secs(15);
-/// The most addresses in a token.
-const NAMED_SIGNERS: usize = 5;
+use crate::args::{Clients, Invitations, InviteNode};
 
 pub(super) async fn invite_node(client: &Client, args: &InviteNode, printer: Printer) -> Result<(), Failure> {
     let signer = (args.signer || args.no_signer).then_some(args.signer);
     let invitee = Invitee::Node { signer, replaces: args.replace, forgets: args.lost };
-    let mut invited = invite(client, invitee, &args.terms).await;
+    let mut invited = invite(client, invitee, args.terms.uses, args.terms.ttl).await;
     if let Err(failure) = &mut invited
         && args.replace.is_some()
         && matches!(failure.class, Some(Class::Retry | Class::Unknown))
@@ -38,7 +32,7 @@ pub(super) async fn invite_node(client: &Client, args: &InviteNode, printer: Pri
         failure.message +=
             "; an invitation needs most nodes. If they are lost or refused for good, see: duet recover --help";
     }
-    invited?.print(printer)
+    print(&invited?, printer)
 }
 
 /// Runs `duet client`.
@@ -54,7 +48,7 @@ pub(super) async fn clients(client: &Client, args: Clients, printer: Printer) ->
             Identity::client(cluster, &name, role).map_err(|error| Failure::usage(error.why))?;
 
             // If a grant fails, the invitation does no harm: its secret is never printed.
-            let invited = invite(client, Invitee::Client { name: name.clone(), role }, &terms).await?;
+            let invited = invite(client, Invitee::Client { name: name.clone(), role }, terms.uses, terms.ttl).await?;
             for grant in &grants {
                 client.admin().grant(Grantee::User(name.clone()), grant.clone()).await?;
             }
@@ -63,7 +57,7 @@ pub(super) async fn clients(client: &Client, args: Clients, printer: Printer) ->
                     "this adds no permission; for that, run: duet grant NAMESPACE --to {name} --read --write"
                 ));
             }
-            invited.print(printer)
+            print(&invited, printer)
         }
         Clients::List => list_clients(ask(client, EnrolmentAdmin::List).await?, printer),
         Clients::Revoke { name, id } => {
@@ -89,63 +83,34 @@ pub(super) async fn run(client: &Client, args: Invitations, printer: Printer) ->
     }
 }
 
-/// A new invitation, with its secret.
-struct Invited {
-    token: Token,
-    invitation: Invitation,
-    lifetime_ms: u64,
-    now_ms: u64,
-}
-
-async fn invite(client: &Client, invitee: Invitee, terms: &Terms) -> Result<Invited, Failure> {
-    let purpose = match invitee {
-        Invitee::Node { replaces, .. } => Purpose::Node(replaces),
-        Invitee::Client { .. } => Purpose::Client,
-    };
-    let secret = Token::new_secret();
-    let id = Fingerprint::of(&secret.0);
-    let lifetime_ms = terms.ttl.as_millis() as u64;
-    let all = ask(client, EnrolmentAdmin::Invite { invitation: id, invitee, uses: terms.uses, lifetime_ms }).await?;
-
-    let invitation = all.invitations.iter().find_map(|(other, invitation)| (*other == id).then_some(invitation));
-    let (invitation, latest) =
-        invitation.zip(all.signers.first()).ok_or_else(|| Failure::failed("the cluster has lost its last signer"))?;
-    let signers = all.signers.iter().filter(|signer| signer.authority == latest.authority);
-    let signers = Vec::from_iter(signers.take(NAMED_SIGNERS).map(|signer| signer.address.clone()));
-    let token = Token { purpose, signers, authority: latest.authority, secret };
-    Ok(Invited { token, invitation: invitation.clone(), lifetime_ms, now_ms: all.now_ms })
-}
-
-impl Invited {
-    fn print(&self, printer: Printer) -> Result<(), Failure> {
-        let Invited { token, invitation, lifetime_ms, now_ms } = self;
-        let id = Fingerprint::of(&token.secret.0);
-        let uses = counted(invitation.uses.into(), "use");
-        say(format!(
-            "invitation {} for {}: {uses} within {}; keep it secret",
-            id.id(),
-            invitation.invitee,
-            span(*lifetime_ms)
-        ));
-        let is_loopback =
-            |address: &String| address.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback());
-        if token.signers.iter().all(is_loopback) {
-            say(
-                "warning: it works only on this machine; for others, set `advertise` in duetd.toml, restart duetd, and invite again",
-            );
-        }
-
-        let program = if token.purpose == Purpose::Client { "duet" } else { "duetd" };
-        let command = format!("{program} join {token}");
-        let mut document = document(id, invitation, *now_ms);
-        document["token"] = token.to_string().into();
-        document["command"] = command.clone().into();
-        // A person would paste a command into a shell, which keeps it in its history and shows it to other users.
-        printer.answer(&document, || match io::stdout().is_terminal() {
-            true => format!("Run `{program} join` on the other machine, and paste this when it asks:\n\n{token}"),
-            false => command,
-        })
+/// Prints a new invitation.
+pub(super) fn print(invited: &Invited, printer: Printer) -> Result<(), Failure> {
+    let Invited { token, invitation, lifetime_ms, now_ms } = invited;
+    let id = Fingerprint::of(&token.secret.0);
+    let uses = counted(invitation.uses.into(), "use");
+    say(format!(
+        "invitation {} for {}: {uses} within {}; keep it secret",
+        id.id(),
+        invitation.invitee,
+        span(*lifetime_ms)
+    ));
+    let is_loopback = |address: &String| address.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback());
+    if token.signers.iter().all(is_loopback) {
+        say(
+            "warning: it works only on this machine; for others, set `advertise` in duetd.toml, restart duetd, and invite again",
+        );
     }
+
+    let program = duet_command::invitation::command_for(token);
+    let command = format!("{program} {token}");
+    let mut document = document(id, invitation, *now_ms);
+    document["token"] = token.to_string().into();
+    document["command"] = command.clone().into();
+    // A person would paste a command into a shell, which keeps it in its history and shows it to other users.
+    printer.answer(&document, || match io::stdout().is_terminal() {
+        true => format!("Run `{program}` on the other machine, and paste this when it asks:\n\n{token}"),
+        false => command,
+    })
 }
 
 fn list_invitations(Enrolments { mut invitations, now_ms, .. }: Enrolments, printer: Printer) -> Result<(), Failure> {
@@ -181,7 +146,7 @@ fn list_clients(Enrolments { mut clients, .. }: Enrolments, printer: Printer) ->
     let mut documents = Vec::new();
     let mut rows = Vec::new();
     for (key, enrolled) in clients {
-        let KeyOwner::Client { name, role } = enrolled.owner else { continue };
+        let KeyOwner::Client { name, role: role @ (Role::Client | Role::Admin) } = enrolled.owner else { continue };
         let role = role.to_string();
         let invitation = enrolled.invitation.map(|invitation| invitation.id());
         documents.push(json!({ "name": name, "role": role, "key": key.id(), "since_ms": enrolled.since_ms, "invitation": invitation }));
@@ -190,13 +155,4 @@ fn list_clients(Enrolments { mut clients, .. }: Enrolments, printer: Printer) ->
     printer.answer(&json!({ "clients": documents }), || {
         table(&["CLIENT", "ROLE", "KEY", "SINCE (UTC)", "INVITATION"], rows)
     })
-}
-
-async fn ask(client: &Client, request: EnrolmentAdmin) -> Result<Enrolments, Failure> {
-    let admin =
-        AdminHandle { timeout: client.options().timeout.max(FIRST_START), ..AdminHandle::new(client.routing()) };
-    match admin.run(Admin::Enrolment(request.into())).await? {
-        NodeAnswer { response: Response::Enrolments(all), .. } => Ok(*all),
-        other => Err(other.unexpected().into()),
-    }
 }

@@ -25,7 +25,7 @@ const VARIABLES: &str = "client.env";
 pub(super) async fn run(args: &Join, globals: &Globals, printer: Printer) -> Result<(), Failure> {
     let token = args.token.read()?;
     if token.purpose != Purpose::Client {
-        return Err(Failure::usage("this invitation is for a server; use it with: duetd join"));
+        return Err(duet_command::invitation::misplaced(&token));
     }
 
     let Some(dir) = &args.dir else {

@@ -23,6 +23,7 @@ mod quotas;
 mod recover;
 mod rights;
 mod scan;
+mod sites;
 mod status;
 mod switch;
 mod timestamp;
@@ -134,6 +135,7 @@ pub(crate) async fn with_cluster(
         Command::Recover(args) => Box::pin(recover::run(client, &args, printer)).await,
         Command::Node(args) => return node::run(client, args, printer).await,
         Command::Client(args) => invitations::clients(client, args, printer).await,
+        Command::Site(args) => sites::run(client, args, printer).await,
         Command::Invitation(args) => invitations::run(client, args, printer).await,
         Command::Balance(args) => return balance::run(client, &args, printer).await,
         Command::Grant(args) => rights::grant(client, *args, printer).await,

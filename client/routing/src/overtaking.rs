@@ -86,7 +86,7 @@ pub(crate) async fn wait(
     keys: &[Bytes],
     policy: &RequestPolicy<'_>,
 ) -> Result<(), ClientError> {
-    let mut waiter = |state: &mut NamespaceState| {
+    let waiter = |state: &mut NamespaceState| {
         let answered_below = state.sequences.answered_below();
         let abandoned = &mut state.sequences.abandoned;
         abandoned.could_undo(keys, answered_below).then(|| {
@@ -95,7 +95,7 @@ pub(crate) async fn wait(
             woken
         })
     };
-    while let Some(woken) = namespace.state.with(&mut waiter) {
+    while let Some(woken) = namespace.state.with(waiter) {
         if timeout_at(policy.deadline, woken).await.is_err() {
             let why = "an earlier write of this key may still be under way".into();
             return Err(ClientError::TimedOut { after: policy.timeout, why });

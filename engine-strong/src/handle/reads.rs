@@ -51,6 +51,17 @@ pub enum Recall {
     Unknown,
 }
 
+/// A replica at one moment.
+#[allow(missing_debug_implementations, reason = "a view has no text")]
+pub struct StoredReplica {
+    /// The store.
+    pub view: std::sync::Arc<dyn duet_store::Snapshot>,
+    /// The applied state.
+    pub state: State,
+    /// The revision.
+    pub revision: u64,
+}
+
 impl Handle {
     /// Returns the revisions that this node has stored, or `None` if the namespace does not count
     /// revisions. Does not wait for the driver.
@@ -196,16 +207,23 @@ impl Handle {
         self.at_present(id, |view| Ok(duet_typed::count(&Stored::new(view, id.namespace), op)?))
     }
 
+    /// Returns a view of the store, with the state and the revision that a replica has in it.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn stored(&self, EpochId { namespace, epoch }: EpochId) -> Result<Option<StoredReplica>, StoreError> {
+        let view = self.store.snapshot();
+        let state = get::<State>(&*view, &state_key(namespace))?.filter(|state| state.applied.epoch == epoch);
+        let timeline = get::<Timeline>(&*view, &timeline_key(namespace))?;
+        Ok(state.zip(timeline).map(|(state, timeline)| StoredReplica { view, state, revision: timeline.revision }))
+    }
+
     fn at_present(
         &self,
-        EpochId { namespace, epoch }: EpochId,
+        id: EpochId,
         read: impl FnOnce(&dyn View) -> Result<Outcome, StoreError>,
     ) -> Result<Option<(u64, Outcome)>, StoreError> {
-        let snapshot = self.store.snapshot();
-        let view: &dyn View = &*snapshot;
-        let state = get::<State>(view, &state_key(namespace))?.filter(|state| state.applied.epoch == epoch);
-        let timeline = get::<Timeline>(view, &timeline_key(namespace))?.filter(|_| state.is_some());
-        timeline.map(|timeline| Ok((timeline.revision, read(view)?))).transpose()
+        self.stored(id)?.map(|stored| Ok((stored.revision, read(&*stored.view)?))).transpose()
     }
 
     /// Returns the applied state of an epoch, or `None` if this node has none. For an epoch that

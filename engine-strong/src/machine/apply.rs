@@ -49,6 +49,7 @@ impl Machine {
             timeline: &mut self.timeline,
             leases: &mut self.leases,
             expirations: &mut self.expirations,
+            is_copy: &mut self.is_copy,
             rules: Rules::NEWEST,
             updates: Vec::new(),
             replaced: Vec::new(),
@@ -164,6 +165,7 @@ pub(super) struct ApplyRun<'a> {
     pub(super) timeline: &'a mut Option<Timeline>,
     pub(super) leases: &'a mut Leases,
     expirations: &'a mut u64,
+    is_copy: &'a mut bool,
     /// The rules of the current entry.
     pub(super) rules: Rules,
     /// The changes of the current command.
@@ -211,6 +213,9 @@ impl ApplyRun<'_> {
                     (request, Ok(Outcome::Written(self.state.last)))
                 }
                 Command::RaiseRevision { request, revision } => (request, self.raise_revision(revision)),
+                Command::Install { request, records, version, is_part } => {
+                    (request, Ok(self.install(records, version, is_part)?))
+                }
                 Command::BarRenewals { request } => (request, self.bar_renewals()?),
                 Command::Expire { request, proposed } => (request, self.expire(proposed, request.node)?),
                 Command::EndLease { request, lease, renewed } => {
@@ -356,6 +361,25 @@ impl ApplyRun<'_> {
             }
         }
         Ok(Ok(Outcome::Written(self.state.last)))
+    }
+
+    /// Replaces records by those of the centre.
+    fn install(
+        &mut self,
+        records: Vec<(Bytes, Option<Record>)>,
+        version: Stamp,
+        is_part: bool,
+    ) -> Result<Outcome, MachineError> {
+        *self.is_copy = true;
+        self.state.last = version;
+        for (key, new) in records {
+            match self.load(&key)? {
+                old if old == new => {}
+                old if is_part || row::is_bookkeeping(&key) => self.replace_silently(key, old, new),
+                old => self.replace(key, old, new),
+            }
+        }
+        Ok(Outcome::Written(version))
     }
 
     /// Stops keeping tombstones and deletes some of the oldest.

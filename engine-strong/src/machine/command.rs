@@ -14,7 +14,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use duet_proto::{Boot, Epoch, History, Hlc, LeaseId, Level, NodeId, Op, Record, SessionId, Token, WriteId};
+use duet_proto::{Boot, Epoch, History, Hlc, LeaseId, Level, NodeId, Op, Record, SessionId, Stamp, Token, WriteId};
 use serde::{Deserialize, Serialize};
 
 /// Identifies a proposal. Never used twice.
@@ -144,6 +144,17 @@ pub enum Command {
         /// The [owner](duet_proto::idempotency) of the key.
         owner: SessionId,
     },
+    /// Changes the copy of a site. From then on, only the centre ends its values. From feature level 6 on.
+    Install {
+        /// The proposal.
+        request: RequestId,
+        /// Keys and records, with the versions of the centre. `None` deletes a record.
+        records: Vec<(Bytes, Option<Record>)>,
+        /// The version of the namespace at the centre.
+        version: Stamp,
+        /// Whether the changes are only a part of a state, of which no watcher may hear.
+        is_part: bool,
+    },
 }
 
 /// A client's write.
@@ -192,6 +203,7 @@ impl Command {
             | Command::Expire { request, .. }
             | Command::EndLease { request, .. }
             | Command::Compact { request, .. }
+            | Command::Install { request, .. }
             | Command::RaiseRevision { request, .. } => *request,
         }
     }

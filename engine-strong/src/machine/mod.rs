@@ -266,6 +266,8 @@ pub struct Machine {
     /// The revisions, if the namespace counts them.
     timeline: Option<Timeline>,
     leases: Leases,
+    /// Whether it is the copy of a site. Its values then stay beyond their deadlines, because the centre may have moved those.
+    is_copy: bool,
     /// The number of applied [`Command::Expire`] since the machine was opened.
     expirations: u64,
     /// The changes of applied entries that nobody has taken yet.
@@ -299,6 +301,7 @@ impl Machine {
         clear_leases(batch, group.namespace);
         let table = Table::open(view, group.namespace, &base.summary)?;
         Ok(Machine {
+            is_copy: false,
             expirations: 0,
             group,
             state: base,
@@ -337,7 +340,9 @@ impl Machine {
         }
         let sessions = Sessions::open(view, group.namespace)?;
         let table = Table::open(view, group.namespace, &state.summary)?;
+        let copy_state = duet_store::layout::data_key(group.namespace, &duet_proto::row::copy_state_key());
         Ok(Some(Machine {
+            is_copy: view.get(Family::Data, &copy_state)?.is_some(),
             timeline: get(view, &timeline_key(group.namespace))?,
             leases: Leases::open(view, group.namespace, table.next_deadline().is_some())?,
             expirations: 0,
@@ -396,7 +401,7 @@ impl Machine {
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
         let sweeps = self.table.may_have_litter() && !self.state.keep_tombstones;
-        if sweeps { Some(0) } else { self.table.next_deadline() }
+        if sweeps { Some(0) } else { self.table.next_deadline() }.filter(|_| !self.is_copy)
     }
 
     /// Returns whether the size of the records must still be measured. After the seal, the records belong to

@@ -49,7 +49,18 @@ impl ApplyRun<'_> {
                 // Others have written since the client got its ticket. The node sends the write again, with what it has seen.
                 Handling::Fresh { until_ms, .. } if self.now_ms(proposed) > until_ms => break,
                 Handling::Fresh { form, .. } => self.run_fresh(write, form, origin, &mut results)?,
-                _ if let Some(answer) = self.answer_of_copy(&write)? => {
+                _ if let Some(answer) = self.answer_of_copy(&write)? => 'copy: {
+                    // The ticket must not count as booked if the other copy has found its condition false.
+                    if let (Ok(Outcome::Batch(batch)), Handling::Checked { otherwise, .. }) =
+                        (&answer, &write.handling)
+                        && batch.results.first() == Some(&ActionResult::If { held: false })
+                    {
+                        let failed = (write.intent.conditions.len() == 1).then_some(Failed::Condition(0));
+                        break 'copy Some((
+                            Refusal::Condition,
+                            Cause { failed, otherwise_ran: !otherwise.is_empty() },
+                        ));
+                    }
                     let is_copy = answer.is_ok() && matches!(write.handling, Handling::Checked { .. });
                     mark.causes.extend(
                         is_copy.then_some((number, Cause { failed: Some(Failed::AsCopy), otherwise_ran: false })),

@@ -14,11 +14,21 @@ use super::{
 /// are not set, are ignored.
 pub(super) fn impossible(layers: &Layers) -> Vec<Fault> {
     let set = Set(layers);
-    let mut faults: Vec<Fault> =
-        [heartbeat, no_quorum_time, token_wait, same_file, renewal, etcd_pair, etcd_users, web_pair, api_pair]
-            .iter()
-            .filter_map(|check| check(&set))
-            .collect();
+    let mut faults: Vec<Fault> = [
+        heartbeat,
+        no_quorum_time,
+        token_wait,
+        same_file,
+        renewal,
+        etcd_pair,
+        etcd_users,
+        web_pair,
+        api_pair,
+        lone_site,
+    ]
+    .iter()
+    .filter_map(|check| check(&set))
+    .collect();
     faults.extend(reach(&set).into_iter().chain(address_in_use(&set)));
     faults.extend(family(&set));
     faults
@@ -147,6 +157,12 @@ fn renewal(set: &Set<'_>) -> Option<Fault> {
     }
     let same = ["tls.ca", "tls.key"].into_iter().find(|key| set.text(key) == set.text("tls.cert"))?;
     set.conflict("tls.renew", same, format!("a renewal replaces `tls.cert`, which is also the file of `{same}`"))
+}
+
+/// Refuses a site with several nodes.
+fn lone_site(set: &Set<'_>) -> Option<Fault> {
+    let (other, _) = set.others()?.next()?;
+    set.conflict("centre.addresses", "founders", format!("a site has one node, but node {other} is a founder, too"))
 }
 
 fn etcd_pair(set: &Set<'_>) -> Option<Fault> {

@@ -22,6 +22,8 @@ pub(super) enum Kind {
     Loopback,
     /// A host name or address, and a port.
     Address,
+    /// Such addresses or those of tunnels, with commas between them.
+    Centre,
     /// A number between the bounds, both included.
     Number { unit: &'static str, min: u64, max: u64 },
     /// One of these words.
@@ -88,6 +90,7 @@ impl Key {
             Kind::Choice(_) => "WORD".into(),
             Kind::Socket | Kind::Loopback => "IP:PORT".into(),
             Kind::Address => "HOST:PORT".into(),
+            Kind::Centre => "ADDRESS,…".into(),
             Kind::Founders => "ID=ADDRESS,…".into(),
             Kind::Modes => "NAME=MODE,…".into(),
             Kind::Namespaces(name) => format!("{name}=NAMESPACE,…"),
@@ -113,6 +116,7 @@ impl Key {
             Kind::Socket => "IP:PORT".into(),
             Kind::Loopback => "loopback IP:PORT, or off".into(),
             Kind::Address => "HOST:PORT".into(),
+            Kind::Centre => "HOST:PORT or wss://HOST:PORT, with commas between them".into(),
             Kind::Directives => "off, error, warn, info, debug, trace, or TARGET=LEVEL,…".into(),
             Kind::Users => "names with commas between them".into(),
             Kind::Founders => format!("1 to {} nodes", limits::MEMBERS),
@@ -153,6 +157,8 @@ pub(super) const SECTIONS: &[(&str, &str)] = &[
     ),
     ("web", "The console, for the users in the table of permissions; see docs/console.md"),
     ("api", "The HTTP API, for curl and for programs in any language; see docs/http.md"),
+    ("tunnel", "A way in for sites whose network blocks UDP; see docs/sites.md"),
+    ("centre", "The cluster of which this node is a site, as `duetd init --site` sets it; see docs/sites.md"),
     ("limits", "Limits for clients"),
     ("audit", "The files of namespaces that record their requests (duet ns record); see docs/audit.md"),
     ("disk", "Disk space and memory of the store"),
@@ -380,6 +386,26 @@ pub(super) const KEYS: &[Key] = &[
         Default("off"),
         "Role of clients on this machine that prove no user. Leave it off if a proxy runs on this machine",
     ),
+    key(
+        "tunnel.listen",
+        Kind::Socket,
+        Absent("[::]:443"),
+        "TCP address at which sites reach this node through a WebSocket with TLS; if not set, they need UDP",
+    ),
+    key(
+        "centre.addresses",
+        Kind::Centre,
+        Absent("office.example:7400,wss://office.example:443"),
+        "Addresses of the centre. The site dials tunnels only if no UDP address answers. If not set, this node is no site",
+    ),
+    key("centre.ca", Kind::Path, Default("pki/centre-ca.pem"), "PEM file with the authority of the centre"),
+    key(
+        "centre.cert",
+        Kind::Path,
+        Default("pki/site.pem"),
+        "PEM file with the certificate that the centre has issued for this site. The node renews it",
+    ),
+    key("centre.key", Kind::Path, Default("pki/site.key"), "PEM file with the private key of `centre.cert`"),
     key(
         "limits.value_bytes",
         number("bytes", 1, limits::VALUE_MAX as u64),

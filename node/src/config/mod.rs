@@ -82,6 +82,10 @@ pub struct Resolved {
     pub api: Option<duet_front::Settings>,
     /// The roles of its clients.
     pub api_users: ApiUsers,
+    /// The tunnel for sites, if the node serves it.
+    pub tunnel: Option<duet_front::Settings>,
+    /// Its centre, if the node is a site.
+    pub centre: Option<Centre>,
     /// The modes that namespaces should have. Differences are only reported.
     pub expect: BTreeMap<NamespaceName, Mode>,
     /// Limits for requests of clients.
@@ -114,6 +118,15 @@ pub struct TlsFiles {
     pub revoked: Option<PathBuf>,
     /// The place where `cert` was set, for messages.
     pub origin: String,
+}
+
+/// The way from a site to its centre.
+#[derive(Clone, Debug, Default)]
+pub struct Centre {
+    /// The addresses.
+    pub addresses: Vec<String>,
+    /// The files with the centre's authority, and with the site's certificate and key. The simulation has none.
+    pub files: [PathBuf; 3],
 }
 
 /// The renewal of certificates.
@@ -202,6 +215,13 @@ impl Resolved {
         Some(format!("https://{}", address_of(host, address.port())))
     }
 
+    /// Returns the address at which sites reach the tunnel, if the node serves it.
+    pub(crate) fn tunnel_address(&self) -> Option<String> {
+        let address = self.tunnel.as_ref()?.listeners.first()?.address;
+        let host = if address.ip().is_unspecified() { host_of(&self.advertise) } else { &address.ip().to_string() };
+        Some(format!("{}{}", duet_proto::sites::TUNNEL_SCHEME, address_of(host, address.port())))
+    }
+
     /// Returns the defaults for a node in a simulation or a test: without HTTP, files and gossip, and in an open cluster.
     #[must_use]
     pub fn in_memory(
@@ -231,6 +251,8 @@ impl Resolved {
             web: None,
             api: None,
             api_users: ApiUsers::default(),
+            tunnel: None,
+            centre: None,
             audit: None,
             expect: read.expect(),
             limits: read.limits(),
@@ -353,6 +375,8 @@ impl Reader<'_> {
             web: self.front(base, "web", ["web.listen", "web.cert", "web.key", "web.clients"])?,
             api: self.front(base, "api", ["api.listen", "api.cert", "api.key", "api.clients"])?,
             api_users: self.api_users(),
+            tunnel: self.tunnel(base)?,
+            centre: self.centre(base)?,
             advertise,
             audit: Some(duet_gate::Files {
                 folder: if self.0.get("audit.dir").is_some() {
@@ -501,6 +525,21 @@ impl Reader<'_> {
             access: duet_front::Access::default(),
             passwords: None,
             host: String::new(),
+        }))
+    }
+
+    /// The tunnel shows the node's own certificate. No site relies on it.
+    fn tunnel(&self, base: &Path) -> Result<Option<duet_front::Settings>, Fault> {
+        let settings = self.front(base, "tunnel", ["tunnel.listen", "tls.cert", "tls.key", "tunnel.clients"])?;
+        Ok(settings.map(|settings| duet_front::Settings { protocols: crate::tunnel::PROTOCOLS, ..settings }))
+    }
+
+    fn centre(&self, base: &Path) -> Result<Option<Centre>, Fault> {
+        let Ok(addresses) = self.text("centre.addresses") else { return Ok(None) };
+        let path = |key| self.text(key).map(|text| base.join(text));
+        Ok(Some(Centre {
+            addresses: addresses.split(',').map(|address| address.trim().into()).collect(),
+            files: [path("centre.ca")?, path("centre.cert")?, path("centre.key")?],
         }))
     }
 

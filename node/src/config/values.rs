@@ -74,6 +74,10 @@ fn one(kind: Kind, text: &str) -> Result<Value, String> {
         Kind::Zone => Zone::from_label(text).map(|_| Value::Text(text.to_owned())).map_err(|error| error.to_string()),
         Kind::Path | Kind::Users => Ok(Value::Text(text.to_owned())),
         Kind::Address => address(text).map(|()| Value::Text(text.to_owned())),
+        Kind::Centre => match text.split(',').try_for_each(|one| duet_proto::sites::check_centre(one.trim())) {
+            Ok(()) => Ok(Value::Text(text.to_owned())),
+            Err(error) => Err(error.to_string()),
+        },
         Kind::Directives => directives(text).map(|()| Value::Text(text.to_owned())),
         Kind::Socket => match text.parse::<SocketAddr>() {
             Ok(found) => socket(found),

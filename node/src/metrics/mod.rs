@@ -13,6 +13,7 @@ mod gossip;
 mod placement;
 mod pressure;
 mod requests;
+mod sites;
 mod switch;
 mod teams;
 mod transport;
@@ -53,6 +54,7 @@ pub(crate) use self::{
     deferred::{Backlog, Deferred},
     placement::Placement,
     pressure::Pressure,
+    sites::Sites,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]

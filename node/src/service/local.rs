@@ -2,7 +2,7 @@
 
 use std::pin::pin;
 
-use duet_proto::{Error, Request, Response, Stage, Who};
+use duet_proto::{Error, Query, Request, Response, Stage, Who};
 use duet_store::stages;
 use tokio::time::{Duration, timeout_at};
 
@@ -78,6 +78,10 @@ impl<'a> Local<'a> {
             Request::Timestamps(count) => {
                 let first = self.node.router().timestamps(*count, deadline.at).await?;
                 Ok(Response::Timestamps { first })
+            }
+            Request::Query(Query::Site(request)) => {
+                let until = deadline.at + Duration::from_millis(request.hold_ms().into());
+                Ok(Response::Site(self.node.router().serve_site(request, until).await?.into()))
             }
             Request::Query(query) => queries::answer(self.node, query).await,
             Request::Admin(..) | Request::Data(..) => Err(internal(self.node, "the request has no client")),

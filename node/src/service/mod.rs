@@ -16,6 +16,7 @@ mod key_owner;
 mod local;
 mod outbox;
 mod queries;
+mod sites;
 mod timing;
 
 use std::pin::pin;
@@ -32,12 +33,12 @@ use duet_store::stages;
 use futures::future::BoxFuture;
 use tokio::time::{Duration, Instant, timeout, timeout_at};
 
-pub(crate) use self::forwarder::Forwarder;
 use self::outbox::OutboxCall;
 use self::{
     deadline::{Deadline, GRACE, late},
     local::{Local, internal},
 };
+pub(crate) use self::{forwarder::Forwarder, sites::Turns};
 use crate::Node;
 
 /// The time in which a namespace must show its quorum before a switch. It suffices for an election.
@@ -111,6 +112,9 @@ impl<'a> Service<'a> {
         route: Route,
         deadline: Deadline,
     ) -> Result<Response, Error> {
+        if let Some(site) = client.requester().site() {
+            return Box::pin(sites::SiteCall { service: self, client, site, deadline }.run(request)).await;
+        }
         let Request::Data(data) = request else {
             // Rare steps are boxed, because the future of each request has room for the largest step.
             let response = Box::pin(self.handle_control(client, request, route, deadline)).await?;
@@ -128,7 +132,7 @@ impl<'a> Service<'a> {
         let run = || self.run(request, route, deadline);
         let mut result = match data.op.watch() {
             Some(watch) => Box::pin(client.while_readable(&data.namespace, &watch.range, run())).await?,
-            None if data.options.defer != Defer::Never && route == Route::Local => {
+            None if route == Route::Local && self.may_defer(data) => {
                 Box::pin(self.local().run_or_defer(client, request, deadline)).await
             }
             None => run().await,
@@ -144,6 +148,11 @@ impl<'a> Service<'a> {
             result => permit.end(result.as_ref().err()),
         }
         result
+    }
+
+    /// Returns whether a request may end in an outbox. At a site, each eventual write does.
+    fn may_defer(self, data: &DataRequest) -> bool {
+        data.options.defer != Defer::Never || self.node.router().is_copy(&data.namespace) && data.op.is_write()
     }
 
     /// Checks and runs a request that is not for data.
@@ -185,6 +194,9 @@ impl<'a> Service<'a> {
             Request::Query(Query::Tickets(name, of, request)) => {
                 let page = OutboxCall { service: self, client, name, of: *of, route, deadline }.run(*request).await?;
                 return Ok(Response::Tickets(Box::new(page.into())));
+            }
+            Request::Query(Query::Site(_)) if !matches!(client.requester().who, duet_proto::Who::Node(_)) => {
+                return Err(Error::Unauthorized { needed: Role::Site, has: Role::Client });
             }
             Request::Query(Query::EtcdUrls(name) | Query::Term(name) | Query::RecentRequests(name)) => {
                 client.see(name)?
@@ -307,15 +319,21 @@ impl<'a> Service<'a> {
     }
 }
 
-/// Returns how long a watch may wait for changes, and `None` for other requests.
+/// Returns how long a watch or a site may wait for changes, and `None` for other requests.
 pub(crate) fn hold(request: &Request) -> Option<Duration> {
-    Some(Duration::from_millis(request.data()?.op.watch()?.hold_ms.min(limits::WATCH_HOLD_MS).into()))
+    let hold_ms = match request {
+        Request::Query(Query::Site(request)) => Some(request.hold_ms()).filter(|hold_ms| *hold_ms > 0)?,
+        _ => request.data()?.op.watch()?.hold_ms,
+    };
+    Some(Duration::from_millis(hold_ms.min(limits::WATCH_HOLD_MS).into()))
 }
 
 /// Returns whether a request changes nothing, and its answer has neither keys nor users.
 fn reveals_no_data(request: &Request) -> bool {
     match request {
-        Request::Query(query) => !matches!(query, Query::Whoami | Query::Outbox(..) | Query::Tickets(..)),
+        Request::Query(query) => {
+            !matches!(query, Query::Whoami | Query::Outbox(..) | Query::Tickets(..) | Query::Site(_))
+        }
         Request::Data(DataRequest { op: Op::Batch { actions }, .. }) => actions.is_empty(),
         // It asks for the current position. A change that comes just then is removed from the answer.
         Request::Data(DataRequest { op: Op::Watch(watch), .. }) => watch.start == WatchStart::Now,

@@ -33,7 +33,7 @@ pub(super) async fn answer(node: &Node, query: &Query) -> Result<Response, Error
         Query::Tickets(name, of, request) => {
             Response::Tickets(Box::new(router.outbox(name, *of, *request).await?.into()))
         }
-        Query::Whoami => return Err(super::local::internal(node, "the request has no client")),
+        Query::Whoami | Query::Site(_) => return Err(super::local::internal(node, "the request has no client")),
     })
 }
 
@@ -71,6 +71,9 @@ async fn report(node: &Node) -> NodeReport {
         api_url: node.config().api_url(),
         date_ms: node.clock().confirmed_ms().map(|_| node.clock().date_ms()),
         clock_change: node.clock().steps().last_change(),
+        uplink: node.uplink_status(),
+        sites: node.contacts().list(&router.view()),
+        tunnel: node.config().tunnel_address(),
         unknown: Default::default(),
     }
 }
@@ -104,6 +107,9 @@ fn filter_report(client: &ClientContext, report: &mut NodeReport) {
         wanted_members,
         copies,
         slow_requests,
+        uplink,
+        sites,
+        tunnel: _,
         signs: _,
         is_open: _,
         api_url: _,
@@ -132,6 +138,8 @@ fn filter_report(client: &ClientContext, report: &mut NodeReport) {
     held_back.retain(|(name, _)| client.sees(name));
     outboxes.retain(|outbox| client.sees(&outbox.namespace));
     conflicts.retain(|(name, _)| client.sees(name));
+    uplink.iter_mut().for_each(|uplink| uplink.copies.retain(|copy| client.sees(&copy.namespace)));
+    sites.retain(|_| client.requester().rules_cluster());
 }
 
 fn filter_status(client: &ClientContext, status: &mut NodeStatus) {

@@ -25,7 +25,10 @@ pub enum Setup {
 
 #[derive(Debug, Args)]
 pub struct Init {
-    /// Name of the cluster [default: duet]
+    /// Make the cluster a site of another one, with an invitation of `duet site invite` [default: ask, or read standard input]
+    #[arg(long, value_name = "TOKEN", num_args = 0..=1, default_missing_value = "-", value_parser = TokenSource::argument)]
+    pub(super) site: Option<TokenSource>,
+    /// Name of the cluster [default: that of the site, or duet]
     #[arg(long, value_name = "NAME")]
     pub(super) cluster: Option<ClusterName>,
     /// Folder with the ca.pem and ca.key of a lost cluster, whose clients shall keep their certificates [default: a new authority]
@@ -64,6 +67,9 @@ pub(super) struct Options {
     /// Serve the HTTP API with TLS at this address
     #[arg(long, value_name = "IP:PORT", value_parser = socket)]
     pub(super) api_listen: Option<SocketAddr>,
+    /// Let sites without UDP in at this TCP address
+    #[arg(long, value_name = "IP:PORT", value_parser = socket)]
+    pub(super) tunnel_listen: Option<SocketAddr>,
     /// Further names or IP addresses for the certificate, such as that of a load balancer
     #[arg(long, value_name = "HOSTS", value_delimiter = ',', value_parser = host)]
     pub(super) hosts: Vec<String>,

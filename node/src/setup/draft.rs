@@ -91,6 +91,9 @@ impl Draft {
             file.set("api.cert", CERTIFICATE);
             file.set("api.key", KEY);
         }
+        if let Some(tunnel) = options.tunnel_listen {
+            file.set("tunnel.listen", tunnel.to_string());
+        }
         file.set("empty_data_dir", "refuse");
         file.set("tls.ca", "pki/ca.pem");
         file.set("tls.cert", CERTIFICATE);
@@ -103,9 +106,16 @@ impl Draft {
         Ok(Draft { resolved: file.resolve(places)?, file, host, port, aliases })
     }
 
+    /// Makes the node a site.
+    pub(super) fn name_centre(&mut self, places: &Places, addresses: &[String]) -> Result<(), Failure> {
+        self.file.set("centre.addresses", addresses.join(","));
+        self.resolved = self.file.resolve(places)?;
+        Ok(())
+    }
+
     /// Checks that the node could start here. An interrupted run may have left a store, and so may a refused node.
     pub(super) fn check_machine(&self, places: &Places, may_have_store: bool) -> Result<(), Failure> {
-        let Resolved { data_dir, listen, http, api, .. } = &self.resolved;
+        let Resolved { data_dir, listen, http, api, tunnel, .. } = &self.resolved;
         if data_dir.is_dir() && data_dir::has_store(data_dir) && !may_have_store {
             return Err(failed(format!(
                 "{} has the data of an earlier node, or cannot be read. If you no longer need the data, stop duetd, and \
@@ -119,8 +129,9 @@ impl Draft {
             failed(format!("cannot listen on {what}: {error}; choose another address with {flag}"))
         };
         UdpSocket::bind(listen).map_err(|error| busy(format!("UDP {listen}"), "--listen", error))?;
-        let api = api.iter().flat_map(|api| &api.listeners).map(|listener| (listener.address, "--api-listen"));
-        for (address, flag) in api.chain(http.map(|address| (address, "--http"))) {
+        let fronts = [(api, "--api-listen"), (tunnel, "--tunnel-listen")].into_iter();
+        let fronts = fronts.filter_map(|(front, flag)| Some((front.as_ref()?.listeners.first()?.address, flag)));
+        for (address, flag) in fronts.chain(http.map(|address| (address, "--http"))) {
             TcpListener::bind(address).map_err(|error| busy(format!("TCP {address}"), flag, error))?;
             sandbox::check_port(places, address, flag)?;
         }
@@ -231,6 +242,8 @@ pub(super) fn check_options(options: &Options, config: &Resolved, places: &Place
     check_same("--zone", options.zone.as_ref(), config.site.zone.as_ref(), places)?;
     check_same("--api", options.api.then_some("on"), api.map(|_| "on"), places)?;
     check_same("--api-listen", options.api_listen, api, places)?;
+    let tunnel = config.tunnel.as_ref().and_then(|tunnel| Some(tunnel.listeners.first()?.address));
+    check_same("--tunnel-listen", options.tunnel_listen, tunnel, places)?;
     check_same("--http", options.http.as_ref(), Some(&http), places)?;
     check_same(
         "--data-dir",

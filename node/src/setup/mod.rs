@@ -12,6 +12,7 @@ mod args;
 mod draft;
 mod places;
 mod sandbox;
+mod site;
 mod start;
 
 use std::{fmt::Display, io, net::UdpSocket, sync::Arc};
@@ -65,7 +66,7 @@ impl Setup {
         let (_, config) = places.read_config()?.ok_or_else(|| failed("the configuration has vanished"))?;
         let mut lines = describe(&config, &places, is_new)?;
         lines.extend(admin::set_up(&config, &places)?);
-        if matches!(self, Setup::Init(_)) && is_new {
+        if matches!(self, Setup::Init(_)) && is_new && config.centre.is_none() {
             lines.extend(start::schedule_snapshots(&config, &places, options.no_start)?);
         }
         lines.push(start::start(&config, &places, options.no_start)?);
@@ -76,7 +77,11 @@ impl Setup {
 /// Returns `false` if the machine was set up before.
 fn init(args: &Init, places: &Places) -> Result<bool, Failure> {
     let pending = places.pki().join("pending.key");
+    let token = args.site.as_ref().map(site::read).transpose()?;
     if let Some((_, config)) = places.read_config()? {
+        if let Some(token) = &token {
+            site::repeat(token, &config, places)?;
+        }
         draft::check_same("--cluster", args.cluster.as_ref(), Some(&config.cluster), places)?;
         draft::check_same(
             "--certificate-lifetime",
@@ -84,7 +89,7 @@ fn init(args: &Init, places: &Places) -> Result<bool, Failure> {
             Some(format!("{}s", config.renewal.lifetime_s)),
             places,
         )?;
-        if args.authority.is_some() && !invitation::trusts(&config.tls.ca, authority_for(args)?.fingerprint()) {
+        if args.authority.is_some() && !invitation::trusts(&config.tls.ca, authority_for(args, None)?.fingerprint()) {
             return Err(failed("this machine is set up already, with another authority"));
         }
         return check_unchanged(&args.options, &config, places).map(|()| false);
@@ -94,11 +99,19 @@ fn init(args: &Init, places: &Places) -> Result<bool, Failure> {
     pki::check_clock()?;
     let mut draft = Draft::new(&args.options, places, None, false)?;
     draft.check_machine(places, pending.exists())?;
-    let authority = authority_for(args)?;
     if !pending.exists() {
         places.check_no_keys()?;
     }
+    if let Some(token) = &token {
+        draft.name_centre(places, &token.signers)?;
+    }
+    // A wrong `--authority` must neither use the invitation nor leave folders.
+    let mut authority = authority_for(args, None)?;
     places.create_folders(&draft.resolved)?;
+    let enrolled = token.map(|token| site::enrol(&token, &draft.resolved, places)).transpose()?;
+    if let Some((name, _)) = &enrolled {
+        authority = authority_for(args, ClusterName::new(name.to_ascii_lowercase()).ok())?;
+    }
 
     let key = PendingKey::open(pending)?;
     let identity = Identity::node(authority.cluster().clone(), FOUNDER);
@@ -120,15 +133,14 @@ fn init(args: &Init, places: &Places) -> Result<bool, Failure> {
     };
 
     draft.complete(places, &identity, &certified)?;
-    places.install(&draft, &certified, key).map(|()| true)
+    places.install(&draft, &certified, key)?;
+    enrolled.map_or(Ok(()), |(_, key)| key.finish()).map(|()| true)
 }
 
 /// Returns `false` if the machine was set up before.
 fn join(args: &Join, places: &Places) -> Result<bool, Failure> {
     let token = args.token.read()?;
-    let Purpose::Node(replaces) = token.purpose else {
-        return Err(Failure::usage("this invitation is for a client; use it with: duet join"));
-    };
+    let Purpose::Node(replaces) = token.purpose else { return Err(invitation::misplaced(&token)) };
     let pending = PendingKey::path(&places.pki(), &token);
     let existing = places.read_config()?;
 
@@ -222,11 +234,11 @@ fn block_on<T>(step: impl Future<Output = Result<T, Failure>>) -> Result<T, Fail
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(step)
 }
 
-fn authority_for(args: &Init) -> Result<CertificateAuthority, Failure> {
+fn authority_for(args: &Init, site: Option<ClusterName>) -> Result<CertificateAuthority, Failure> {
     if let Some(dir) = &args.authority {
         return pki::authority(dir);
     }
-    let cluster = args.cluster.clone().map_or_else(|| ClusterName::new("duet"), Ok).map_err(failed)?;
+    let cluster = args.cluster.clone().or(site).map_or_else(|| ClusterName::new("duet"), Ok).map_err(failed)?;
     CertificateAuthority::generate(&cluster, Validity::ALWAYS).map_err(failed)
 }
 
@@ -243,6 +255,9 @@ fn describe(config: &Resolved, places: &Places, is_new: bool) -> Result<Vec<Stri
         format!("  configuration  {}", places.config().display()),
         format!("  data           {}", config.data_dir.display()),
     ];
+    if let Some((tls, centre)) = daemon::site_certificate(config).map_err(failed)?.zip(config.centre.as_ref()) {
+        lines.push(format!("  centre         {}, at {}", tls.identity().cluster, centre.addresses.join(", ")));
+    }
     if let Some(key) = &config.renewal.authority_key {
         lines.push(format!("  signing key    {}; its owner can create any certificate", key.display()));
     }

@@ -148,9 +148,16 @@ impl Intent {
         if intent.all_changes().next().is_none() {
             return Err(cannot_defer("batches without a change"));
         }
-        intent.conditions.iter().try_for_each(check_condition)?;
-        intent.all_changes().try_for_each(check_change)?;
-        Ok(intent)
+        intent.check().map(|()| intent)
+    }
+
+    /// Checks that all conditions and changes may wait in an outbox.
+    ///
+    /// # Errors
+    /// [`Error::Unsupported`].
+    pub fn check(&self) -> Result<(), Error> {
+        self.conditions.iter().try_for_each(check_condition)?;
+        self.all_changes().try_for_each(check_change)
     }
 
     fn of_batch(actions: &[Action]) -> Result<Intent, Error> {

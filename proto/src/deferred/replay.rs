@@ -1,12 +1,14 @@
 //! The log command that runs deferred writes, and the records that it leaves.
 
+use std::cell::Cell;
+
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
 
 use super::{Cause, Intent, Refusal, Ticket};
 use crate::{
     Action, Condition, DataRequest, DiskId, Epoch, Error, KeyRange, NamespaceId, NamespaceName, NodeId, Op, Outcome,
-    SessionId, Stamp, WriteId, bounded::list, frame, op::MANY, row,
+    SessionId, Stamp, WriteId, bounded::list, frame, op::MANY, row, sites::Series,
 };
 
 /// The next writes of an outbox, for the log. Without writes, it only reads the [`Mark`], in either mode.
@@ -30,6 +32,8 @@ pub struct Replay {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarkId(u64);
 
+const SERIES_BITS: u32 = 40;
+
 impl MarkId {
     /// Returns the name for writes with [`Terms`] on a disk, or for those without.
     ///
@@ -38,6 +42,18 @@ impl MarkId {
     #[must_use]
     pub fn of(namespace: NamespaceId, disk: Option<DiskId>) -> MarkId {
         MarkId(namespace.0 ^ disk.map_or(0, |disk| disk.0))
+    }
+
+    /// Returns the name for a series of a site. All names of one site begin alike, and none is that of the refusals.
+    #[must_use]
+    pub fn of_series(site: NodeId, series: Series) -> MarkId {
+        MarkId(u64::from(site.0 >> 8) << SERIES_BITS | series.0 & ((1 << SERIES_BITS) - 1))
+    }
+
+    /// Returns the series, if this is the name for one.
+    #[must_use]
+    pub fn series(self) -> Series {
+        Series(self.0 & ((1 << SERIES_BITS) - 1))
     }
 }
 
@@ -117,6 +133,8 @@ pub struct Terms {
     pub failed: Option<u32>,
     /// Whether another copy of the write may have run. It then runs only if the exactly-once table can rule that out.
     pub may_have_run: bool,
+    /// The time at which a site has acknowledged it as an eventual write. It replaces older values that the site has not seen.
+    pub written_ms: Option<u64>,
 }
 
 /// What a change may replace.
@@ -131,12 +149,24 @@ pub struct Seen {
 }
 
 /// The result of a replay of fresh writes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FreshResults {
     /// The number of the mark afterwards.
     pub mark: u64,
     /// The results of the first writes. The others have not run.
+    #[serde(deserialize_with = "flat_results")]
     pub results: Vec<Result<Outcome, Error>>,
+}
+
+/// Refuses results within results. Otherwise a message could be nested deeply enough to exhaust the stack.
+fn flat_results<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Result<Outcome, Error>>, D::Error> {
+    thread_local!(static IS_READING: Cell<bool> = const { Cell::new(false) });
+    if IS_READING.replace(true) {
+        return Err(de::Error::custom("the result of a write is that of a replay"));
+    }
+    let results = list::<_, _, MANY>(from);
+    IS_READING.set(false);
+    results
 }
 
 impl ReplayedWrite {
@@ -219,6 +249,25 @@ impl Mark {
     #[must_use]
     pub fn key(mark: MarkId, node: NodeId) -> Bytes {
         [row::OUTBOX_MARKS, &mark.0.to_be_bytes(), &node.0.to_be_bytes(), &[u8::MAX]].concat().into()
+    }
+
+    /// Returns the key under which an eventual member stores the mark of a site. With one key for all members, the later of two
+    /// concurrent marks would win, and not the higher one.
+    #[must_use]
+    pub fn key_of_member(mark: MarkId, site: NodeId, member: NodeId) -> Bytes {
+        [&Mark::keys(mark, site).start[..], &member.0.to_be_bytes(), &[u8::MAX]].concat().into()
+    }
+
+    /// Returns the keys of a site's mark: that of the log, and those of the members.
+    #[must_use]
+    pub fn keys(mark: MarkId, site: NodeId) -> KeyRange {
+        KeyRange::prefix([row::OUTBOX_MARKS, &mark.0.to_be_bytes(), &site.0.to_be_bytes()].concat())
+    }
+
+    /// Returns the keys of all marks of a site. Few other sites have marks among them.
+    #[must_use]
+    pub fn keys_of_site(site: NodeId) -> KeyRange {
+        KeyRange::prefix([row::OUTBOX_MARKS, &site.0.to_be_bytes()[..3]].concat())
     }
 
     /// Returns whether a key is that of one of a node's marks.

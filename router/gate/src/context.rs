@@ -8,7 +8,7 @@ use std::{
 
 use duet_proto::{
     Admin, Denial, Error, KeyRange, LeaseChange, LeaseId, LeaseInfo, Missing, NamespaceName, NamespacePolicy, Op,
-    QuotaLimit, Requester, Right, Role, Ungranted, Watch, WatchStart, Who,
+    QuotaLimit, Requester, Right, Role, Ungranted, Watch, WatchStart, Who, sites::GrantedKeys,
 };
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -267,6 +267,13 @@ impl ClientContext {
         decide(&access).map_err(|error| access.refuse(action, error))
     }
 
+    /// Returns the keys of a namespace that the client was granted.
+    #[must_use]
+    pub fn granted_keys(&self, name: &NamespaceName) -> GrantedKeys {
+        let granted = Privileges::granted(&*self.client.gate.policy(), &self.requester().who, name);
+        GrantedKeys { read: granted.ranges(Right::Read).to_vec(), write: granted.ranges(Right::Write).to_vec() }
+    }
+
     /// Returns whether the client may know of a namespace.
     #[must_use]
     pub fn sees(&self, name: &NamespaceName) -> bool {
@@ -335,7 +342,7 @@ impl ClientContext {
             terms: id.map(|id| policy.namespace_policy(id)).unwrap_or_default(),
 
             granted: Privileges::granted(&*policy, &requester.who, name),
-            is_open: !policy.is_closed(name) && !name.is_system() && !is_stranger,
+            is_open: !policy.is_closed(name) && !name.is_system() && !is_stranger && requester.site().is_none(),
             is_restoring: policy.is_restoring(name),
             compared: Mutex::default(),
             used: known.map(|access| access.used.clone()).unwrap_or_default(),

@@ -46,6 +46,7 @@ pub use context::{Charge, ClientContext, ReadLeases};
 pub use event::{action, describe, describe_default_quota, describe_setting, escaped, lines};
 pub use gate::{Config, Counts, Gate, Memory, Refresh};
 pub use listing::{exported, shown, whoami};
+pub use needs::{first_need, names_lease};
 pub use permit::Permit;
 pub use policy::{Planted, Policy};
 pub use recent::RECENT_PERIOD;

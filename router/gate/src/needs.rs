@@ -48,6 +48,31 @@ pub(crate) fn of_op(op: &Op, need: &mut impl FnMut(Right, Keys<'_>)) {
     }
 }
 
+/// Returns the first right to keys that an operation needs, and that fails a test.
+#[must_use]
+pub fn first_need(op: &Op, lacks: impl Fn(Right, &KeyRange) -> bool) -> Option<(Right, KeyRange)> {
+    let mut first = None;
+    of_op(op, &mut |right, keys| {
+        let keys = match keys {
+            Keys::One(key) => KeyRange::key(key.clone()),
+            Keys::Range(range) => crate::privileges::normal(range),
+            Keys::Leased(_) => return,
+        };
+        if first.is_none() && lacks(right, &keys) {
+            first = Some((right, keys));
+        }
+    });
+    first
+}
+
+/// Returns whether an operation names a lease.
+#[must_use]
+pub fn names_lease(op: &Op) -> bool {
+    let mut names_one = matches!(op, Op::Lease { .. } | Op::Leases { .. });
+    of_op(op, &mut |_, keys| names_one |= matches!(keys, Keys::Leased(_)));
+    names_one
+}
+
 fn of_action(action: &Action, need: &mut impl FnMut(Right, Keys<'_>)) {
     use Right::{Read, Write};
     let mut write = |key, lifetime: Option<&Lifetime>| {

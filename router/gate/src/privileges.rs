@@ -85,6 +85,10 @@ impl Privileges {
         self.0.iter().all(Vec::is_empty)
     }
 
+    pub(crate) fn ranges(&self, right: Right) -> &[KeyRange] {
+        &self.0[right as usize]
+    }
+
     /// Returns whether the client has a right to some key.
     pub(crate) fn has_any(&self, right: Right) -> bool {
         !self.0[right as usize].is_empty()

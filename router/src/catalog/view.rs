@@ -371,6 +371,17 @@ impl View {
         };
         self.active().map(info).collect()
     }
+
+    /// Returns the names of the sites that have a valid key.
+    #[must_use]
+    pub fn sites(&self) -> std::collections::BTreeSet<&str> {
+        let keys = self.enrolled.values().map(|entry| &*entry.record).filter(|key| !key.revoked);
+        keys.filter_map(|key| match &key.owner {
+            duet_proto::enrolment::KeyOwner::Client { name, role: duet_proto::Role::Site } => Some(name.as_str()),
+            _ => None,
+        })
+        .collect()
+    }
 }
 
 impl Policy for View {

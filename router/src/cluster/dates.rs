@@ -39,7 +39,10 @@ pub(crate) async fn run(cluster: &Cluster) -> Error {
 
 /// Gives the node's clock the steps of its view.
 pub(crate) fn follow_catalog(cluster: &Cluster) {
-    cluster.clock.set_steps(cluster.view().clock_steps());
+    // A site has the time of its centre, and gets the steps from there.
+    if cluster.config.uplink.is_none() {
+        cluster.clock.set_steps(cluster.view().clock_steps());
+    }
 }
 
 async fn note(cluster: &Cluster, step: ClockStep) {

@@ -14,6 +14,7 @@
 //! | `dates` | notes in the catalog that the wall clocks were set |
 //! | `monitor` | the health of the other nodes |
 //! | `calls` | questions to the routers of other nodes |
+//! | `copies` | the link of a site to its centre, and the state of its copies |
 //! | `engines` | the local replicas, in whichever engine has them |
 //! | `wakeups` | tells the reconciler of a new view, and requests of a new replica |
 
@@ -21,6 +22,7 @@ pub(crate) mod administration;
 pub(crate) mod admission;
 pub(crate) mod audit;
 pub(crate) mod calls;
+pub(crate) mod copies;
 pub(crate) mod dates;
 pub(crate) mod engines;
 pub(crate) mod enrolment;
@@ -47,6 +49,7 @@ use tokio::sync::mpsc;
 use self::{
     admission::PeerLink,
     calls::{Asked, Calls},
+    copies::{Copies, SiteCopy},
     generations::Generations,
     identity::StoredFounding,
     local_catalog::LocalCatalog,
@@ -81,6 +84,7 @@ pub(crate) struct Cluster {
     pub(crate) generations: Arc<Generations>,
     pub(crate) monitor: Arc<Monitor>,
     pub(crate) calls: Calls,
+    pub(crate) copies: Copies,
     pub(crate) wakeups: Arc<Wakeups>,
     pub(crate) metrics: Counters,
 }
@@ -107,6 +111,7 @@ impl Cluster {
             generations,
             monitor,
             calls,
+            copies: Copies::default(),
             wakeups,
             metrics: Counters::default(),
             config,
@@ -120,6 +125,16 @@ impl Cluster {
 
     pub(crate) fn view(&self) -> Arc<View> {
         self.catalog.view.load()
+    }
+
+    /// Returns the copy with a name, if this node is a site.
+    pub(crate) fn copy(&self, name: &duet_proto::NamespaceName) -> Option<Arc<SiteCopy>> {
+        self.config.uplink.as_ref().and_then(|_| self.copies.get(name))
+    }
+
+    /// The same by the local id.
+    pub(crate) fn copy_by_id(&self, id: duet_proto::NamespaceId) -> Option<Arc<SiteCopy>> {
+        self.config.uplink.as_ref().and_then(|_| self.copies.get(self.view().by_id.get(&id)?))
     }
 
     pub(crate) fn gate(&self) -> &Arc<Gate> {

@@ -122,7 +122,9 @@ fn check_copies(cluster: &Cluster, record: &NamespaceRecord, request: &DataReque
 
 /// Refuses a strong write with a TTL on a node that has started alone. Its time is behind, so the value would end early.
 fn check_time(cluster: &Cluster, view: &View, record: &NamespaceRecord, request: &DataRequest) -> Result<(), Error> {
-    if record.mode == Mode::Eventual || !request.op.has_lifetime() || cluster.clock.standing() != Standing::Silent {
+    // A site must serve its own namespaces through a week without its centre's time.
+    let is_known = || cluster.clock.standing() != Standing::Silent || cluster.config.uplink.is_some();
+    if record.mode == Mode::Eventual || !request.op.has_lifetime() || is_known() {
         return Ok(());
     }
     let voters = Vec::from_iter(view.started());

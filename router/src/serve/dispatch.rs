@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use duet_proto::{Answer, DataRequest, EpochId, Error};
+use duet_proto::{Answer, DataRequest, EpochId, Error, Op};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -34,7 +34,12 @@ pub(crate) async fn call(serving: &Serving, request: &DataRequest, deadline: Ins
         locate::avoid_tie_breaker(cluster, request)?;
     }
 
-    // These two make requests of their own, which then take the four steps.
+    // These make requests of their own, which then take the four steps.
+    if let Op::Replay(replay) = &request.op
+        && duet_proto::sites::is_site(replay.node)
+    {
+        return Box::pin(super::sites::replay(serving, request, replay, deadline)).await;
+    }
     if request.options.with_deferred {
         return Box::pin(outbox::read(serving, request, deadline)).await;
     }

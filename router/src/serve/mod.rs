@@ -11,6 +11,7 @@
 //! | step | its helpers | task |
 //! | --- | --- | --- |
 //! | before | `outbox` | deferred writes |
+//! | | `sites` | the pages of a site's copy, and the replays of its outbox |
 //! | | `held_states` | the pages of an export, as of one moment |
 //! | | `throttling` | slows the writers down if a disk or a replica is behind |
 //! | `admit` | `epoch_check` | requests and tokens of other epochs |
@@ -38,6 +39,7 @@ mod read_quorum;
 mod reservations;
 mod run;
 mod sessions;
+pub(crate) mod sites;
 pub(crate) mod storage;
 mod store_wait;
 mod throttling;
@@ -66,6 +68,7 @@ pub(crate) struct Serving {
     freshness: Trackers,
     conflicts: ConflictLists,
     timestamps: Timestamps,
+    site_replays: sites::Running,
 }
 
 impl Serving {
@@ -80,6 +83,7 @@ impl Serving {
             freshness: Trackers::default(),
             conflicts: ConflictLists::default(),
             timestamps,
+            site_replays: sites::Running::default(),
         })
     }
 

@@ -64,6 +64,9 @@ pub(super) async fn answer(
 }
 
 pub(crate) fn has_contact(cluster: &Cluster, record: &NamespaceRecord) -> bool {
+    if let Some(copy) = cluster.copy_by_id(record.id) {
+        return copy.uplink.is_up();
+    }
     let group = (record.mode == Mode::Strong).then(|| cluster.strong.leader(record.id, record.epoch)).flatten();
     group.is_none_or(|(leader, _)| leader.is_some())
 }
@@ -219,8 +222,9 @@ impl Run<'_> {
 
     /// Checks that this member still gets the changes of others.
     fn check_contact(&self) -> Result<(), Error> {
-        // A watcher of the waiting writes has no other member to ask. It hears the age of the copy instead.
-        if has_contact(self.cluster, self.record) || self.request.options.with_deferred {
+        // A watcher of the waiting writes or at a site has no other member to ask. It hears the age of the copy instead.
+        let is_bound = self.request.options.with_deferred || self.cluster.config.uplink.is_some();
+        if is_bound || has_contact(self.cluster, self.record) {
             return Ok(());
         }
         Err(self.unavailable("it has no contact with a leader, so it may miss changes"))
@@ -353,7 +357,7 @@ fn note(seen: &mut Vec<(NodeId, Hlc)>, node: NodeId, hlc: Hlc) {
     *seen = token.seen;
 }
 
-pub(super) fn compacted(why: &str) -> Error {
+pub(crate) fn compacted(why: &str) -> Error {
     Error::Compacted { why: why.into(), first: None }
 }
 

@@ -149,6 +149,7 @@ impl Cluster {
             address: address(id),
             founders: self.founders.clone(),
             founds_open: true,
+            uplink: None,
             is_enrolled: false,
             site: Default::default(),
             dead_after: Duration::from_secs(1800),

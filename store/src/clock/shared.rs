@@ -128,6 +128,8 @@ pub struct SharedTime {
     /// When each peer's first slow answer arrived, while this node did not know the time.
     slow_since_ms: BTreeMap<NodeId, u64>,
     follows_jumps: bool,
+    /// Whether the node is a site. Only its centre sets its time then.
+    has_centre: bool,
 }
 
 impl Interval {
@@ -185,7 +187,29 @@ impl SharedTime {
             peers: BTreeMap::new(),
             slow_since_ms: BTreeMap::new(),
             follows_jumps: false,
+            has_centre: false,
         }
+    }
+
+    /// Lets the time of a site ignore the wall clock. Until its centre tells the time, it continues from the disk.
+    pub fn await_centre(&mut self) {
+        self.has_centre = true;
+        self.waited = true;
+    }
+
+    /// Returns whether the node is a site.
+    #[must_use]
+    pub fn has_centre(&self) -> bool {
+        self.has_centre
+    }
+
+    /// Takes the time that the centre has told. The message was under way, so a somewhat earlier time says nothing.
+    pub fn follow_centre(&mut self, time_ms: u64, steady_ms: u64) {
+        let told = offset(time_ms, steady_ms);
+        if !self.known || told > self.ahead || told.abs_diff(self.ahead) > SMALLEST_STEP_MS {
+            self.ahead = told;
+        }
+        self.known = true;
     }
 
     /// Lets the time follow each jump of the wall clock. Only a planted bug does this.
@@ -223,7 +247,7 @@ impl SharedTime {
     /// Returns whether the node waits for a time service, without which it does not know its lag.
     #[must_use]
     pub fn awaits_time_service(&self) -> bool {
-        !self.known && self.lag_ms.is_none()
+        !self.known && self.lag_ms.is_none() && !self.has_centre
     }
 
     /// Returns the steps that give the shared time its dates.
@@ -244,7 +268,7 @@ impl SharedTime {
 
     /// Returns the step that the catalog needs, if the wall clocks of most nodes show another date.
     pub fn due_step(&mut self, wall_ms: u64, steady_ms: u64) -> Option<ClockStep> {
-        let offset_ms = self.lag_ms(wall_ms, steady_ms)?;
+        let offset_ms = self.lag_ms(wall_ms, steady_ms).filter(|_| !self.has_centre)?;
         let from_ms = steady_ms.saturating_add_signed(self.ahead);
         let differs = offset_ms.abs_diff(self.steps.last().offset_ms) > SMALLEST_STEP_MS;
         let is_date = Present::is_set(from_ms.saturating_add_signed(offset_ms));
@@ -261,6 +285,9 @@ impl SharedTime {
     /// Returns how far the wall clocks of most nodes are ahead of the shared time, if they agree.
     pub fn lag_ms(&mut self, wall_ms: u64, steady_ms: u64) -> Option<i64> {
         self.now_ms(wall_ms, steady_ms);
+        if self.has_centre {
+            return self.known.then_some(0);
+        }
         Some(self.goal_of(offset(wall_ms, steady_ms)).filter(|_| self.known)?.saturating_sub(self.ahead))
     }
 
@@ -271,7 +298,7 @@ impl SharedTime {
         let date_ms = self.steps.date_of(time_ms);
         let Some(agreed) = self.last_agreed else {
             // A node that starts alone is behind by its downtime, which only its wall clock knows.
-            return if self.known {
+            return if self.known || self.has_centre {
                 Present::between(date_ms, wall_ms)
             } else {
                 Present::between(date_ms.max(wall_ms), date_ms.min(wall_ms))
@@ -403,6 +430,9 @@ impl SharedTime {
     /// Compares the clocks of all nodes.
     pub fn compare(&mut self, wall_ms: u64, steady_ms: u64) {
         self.now_ms(wall_ms, steady_ms);
+        if self.has_centre {
+            return;
+        }
         self.waited = steady_ms - self.started_ms >= ANSWERS_MS;
         let wall = offset(wall_ms, steady_ms);
         let half = self.drift_ms / 2;
@@ -505,6 +535,7 @@ impl SharedTime {
     /// Returns the offset to which the shared time moves.
     fn goal(&self, wall: i64) -> i64 {
         let (goal, most_ms) = match self.goal_of(wall) {
+            _ if self.has_centre => return self.ahead,
             Some(agreed) => (self.time_at(agreed), SMALLEST_STEP_MS),
             // Without a majority, it follows the wall clock only as far as clocks may differ anyway.
             None => (self.time_at(wall), self.drift_ms),

@@ -1,7 +1,7 @@
 //! Events for watchers. A watcher knows elements, not rows.
 //!
 //! In a feed, the change of an element has the prefix of its rows as its key. The key of a lifetime says that all
-//! elements of the value have ended at once.
+//! elements of the value have ended at once. Only sites need the renewals of lifetimes.
 
 use std::collections::BTreeMap;
 
@@ -45,6 +45,7 @@ pub fn events(mut updates: Vec<Update>, rows: &dyn Rows, exact: bool) -> Result<
         match row::element_of(&key) {
             Some(element) if value.is_none() => value = get(rows, &element)?.map(|item| item.value),
             Some(_) => {}
+            None if row::is_renewal(&key) => {}
             // Late writes can outlive the end of a value, or take it back.
             None => {
                 let mut scan = Some(ItemScan::new(KeyRange::key(row::owner(&key).into_owned())));
@@ -69,8 +70,11 @@ fn changed(update: &Update) -> Option<Bytes> {
         return None;
     }
     if row::is_life(&update.key) {
-        let cut = |body: &Option<Body>| Life::of(body.as_ref()).cut;
-        return (cut(&update.old) != cut(&update.new)).then(|| update.key.clone());
+        let [old, new] = [&update.old, &update.new].map(|body| Life::of(body.as_ref()));
+        return match old.cut == new.cut {
+            false => Some(update.key.clone()),
+            true => (old.deadline_ms != new.deadline_ms).then(|| row::renewal_key(&update.key)),
+        };
     }
     row::split_part(&update.key).map(|(prefix, _)| update.key.slice_ref(prefix))
 }

@@ -32,6 +32,7 @@
 //! | `sweep.rs` | removes the rows that no reader needs |
 //! | `hidden.rs` | counts those rows until then |
 //! | `events.rs` | turns changes of rows into events for watchers |
+//! | `copy.rs` | the entries that a site holds, and their comparison with those of its centre |
 //! | `list.rs` | lists of plain and typed keys, in either direction |
 //! | `ledger.rs` | for tests: a workload, and the checks of its results |
 //!
@@ -41,6 +42,7 @@
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
 mod conflicts;
+pub mod copy;
 mod edit;
 mod ends;
 mod events;

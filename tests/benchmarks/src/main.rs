@@ -64,6 +64,8 @@ enum Benchmark {
     Scale(Options),
     /// Show the busiest driver and thread of a node
     Shares(Options),
+    /// Measure a site, a fleet of them, and a leaf node of NATS; needs root
+    Sites(benchmarks::sites::Args),
     /// Measure a quiet tenant and one that sends all it can, alone and together
     Tenants(Options),
     /// Time all features through each interface, beside the best peer
@@ -110,6 +112,7 @@ fn main() -> Result<()> {
             Benchmark::Redis(options) => redis::run(options.resolved()).await,
             Benchmark::Scale(options) => scale::run(options.resolved()).await,
             Benchmark::Shares(options) => comparison::shares(&options.resolved()).await,
+            Benchmark::Sites(args) => benchmarks::sites::run(&args).await,
             Benchmark::Tenants(options) => tenants::run(options.resolved()).await,
             Benchmark::Wide(args) => wide::run(args).await,
             Benchmark::Switch { folder, short } => switch::run(folder, short).await,

@@ -106,6 +106,59 @@ impl Link {
         self.nft(node, &format!("add rule ip duet arrivals udp dport {port} drop"))
     }
 
+    /// Puts a further namespace behind a node, which then is its NAT router. The router gives each flow a random port, and lets
+    /// nothing in by itself.
+    ///
+    /// # Errors
+    /// If `ip` or `nft` fails.
+    pub fn behind_nat(&self, node: u8, passes_udp: bool) -> Result<Host> {
+        let (router, inner) = (self.namespace(node), self.inner(node));
+        run("ip", &format!("netns add {inner}"))?;
+        run("ip", &format!("-n {router} link add name lan type veth peer name eth0 netns {inner}"))?;
+        for (namespace, device, address) in [(&router, "lan", "192.168.77.1"), (&inner, "eth0", "192.168.77.2")] {
+            run("ip", &format!("-n {namespace} addr add {address}/24 dev {device}"))?;
+            run("ip", &format!("-n {namespace} link set dev {device} up"))?;
+        }
+        run("ip", &format!("-n {inner} link set lo up"))?;
+        run("ip", &format!("-n {inner} route add default via 192.168.77.1"))?;
+        run("ip", &format!("netns exec {router} sysctl -qw net.ipv4.ip_forward=1"))?;
+
+        self.nft(node, "add chain ip duet nat { type nat hook postrouting priority 100; }")?;
+        self.nft(node, "add rule ip duet nat oif eth0 masquerade random")?;
+        self.nft(node, "add chain ip duet passage { type filter hook forward priority 0; }")?;
+        self.nft(node, "add rule ip duet passage iif eth0 ct state new drop")?;
+        if !passes_udp {
+            self.nft(node, "add rule ip duet passage ip protocol udp drop")?;
+        }
+        Ok(Host { address: Ipv4Addr::new(192, 168, 77, 2).into(), namespace: Some(inner), ..Host::local() })
+    }
+
+    /// Begins to count the bytes of the IP packets between two nodes.
+    ///
+    /// # Errors
+    /// If `nft` fails.
+    pub fn count(&self, node: u8, other: u8) -> Result<()> {
+        self.nft(node, "add counter ip duet bytes")?;
+        for (hook, field) in [("prerouting", "saddr"), ("postrouting", "daddr")] {
+            self.nft(node, &format!("add chain ip duet {hook} {{ type filter hook {hook} priority 0; }}"))?;
+            self.nft(
+                node,
+                &format!("add rule ip duet {hook} ip {field} {} counter name bytes", self.address(other)),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Returns that count.
+    ///
+    /// # Errors
+    /// If `nft` fails.
+    pub fn counted(&self, node: u8) -> Result<u64> {
+        let arguments = ["netns", "exec", &self.namespace(node), "nft", "list", "counter", "ip", "duet", "bytes"];
+        let listed = String::from_utf8(Command::new("ip").args(arguments).output()?.stdout)?;
+        listed.split_whitespace().rev().find_map(|word| word.parse().ok()).context("nft lists no counter")
+    }
+
     /// Takes down the link of a node, which cuts it from everything.
     ///
     /// # Errors
@@ -152,6 +205,10 @@ impl Link {
         format!("{}v{node}", self.tag)
     }
 
+    fn inner(&self, node: u8) -> String {
+        format!("{}-lan", self.namespace(node))
+    }
+
     fn namespace(&self, node: u8) -> String {
         format!("duet-{}-{node}", self.tag)
     }
@@ -162,7 +219,9 @@ impl Drop for Link {
         for node in 1..=self.nodes {
             // The interfaces of a namespace are removed with it, but with a delay.
             let _ = run("ip", &format!("link del {}", self.outside(node)));
-            let _ = run("ip", &format!("netns del {}", self.namespace(node)));
+            for namespace in [self.namespace(node), self.inner(node)] {
+                let _ = run("ip", &format!("netns del {namespace}"));
+            }
         }
         let _ = run("ip", &format!("link del {}", self.bridge()));
     }

@@ -177,3 +177,15 @@ fn who_stops_one_stops_its_nodes() -> Result<()> {
     ensure!(left.is_empty(), "{left:?} still ran");
     Ok(())
 }
+
+#[test]
+#[ignore = "make test-all: needs root"]
+fn sites_beside_a_leaf_node() -> Result<()> {
+    let folder = TempDir::with_prefix("duet-bench-")?;
+    let output = brief("sites", &folder)?.output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let figures: Value = serde_json::from_slice(&fs::read(folder.path().join("sites.json"))?)?;
+    let megabytes = |of: &str| figures[format!("{of}: MB to the site")].as_f64().unwrap_or_default();
+    ensure!(megabytes("a full copy") > 0.4 && megabytes("1 % changed") > 0.0, "{figures:#}");
+    Ok(())
+}

@@ -158,12 +158,14 @@ fn the_outage_of_the_readme_runs_in_a_playground() -> Result<()> {
         anyhow::Ok(command)
     };
     ensure!(duet("playground cut 3")?.output()?.status.code() == Some(1), "no playground runs yet");
-    let mut playground = Playground(duet("playground --base-port 0 --json")?.stdout(Stdio::piped()).spawn()?);
+    let mut playground = Playground(duet("playground --sites 1 --base-port 0 --json")?.stdout(Stdio::piped()).spawn()?);
     BufReader::new(playground.0.stdout.take().context("no output")?).read_line(&mut String::new())?;
     for command in ["context use playground", "upgrade --raise --timeout 20s"] {
         ensure!(duet(command)?.status()?.success(), "{command}");
     }
-    ensure!(duet("playground cut 4")?.output()?.status.code() == Some(2));
+    for unknown in ["playground cut 4", "playground cut shop-2"] {
+        ensure!(duet(unknown)?.output()?.status.code() == Some(2), "{unknown}");
+    }
 
     let readme = fs::read_to_string(root().join("README.md"))?;
     let section = readme.split("\n## ").find(|section| section.starts_with("Try an outage")).context("no section")?;
@@ -173,16 +175,19 @@ fn the_outage_of_the_readme_runs_in_a_playground() -> Result<()> {
         let command = line.split('#').next().unwrap_or_default();
 
         // A reader takes a moment between two commands, so the test repeats each command that only reads.
-        let only_reads = command.starts_with("get ") || command.starts_with("status");
+        let only_reads = command.starts_with("get ");
         until(command, || {
             let output = duet(command)?.env("DUET_TIMEOUT", "20s").output()?;
             let shown = String::from_utf8_lossy(&output.stdout);
-            let code = if command.starts_with("status") { 5 } else { 0 };
             let fits =
-                output.status.code() == Some(code) && expected.trim().split('…').all(|part| shown.contains(part));
+                output.status.success() && expected.trim().split('…').all(|part| shown.contains(part));
             ensure!(fits || only_reads, "{command}: {output:?}");
             Ok(fits)
         })?;
     }
-    Ok(())
+
+    ensure!(duet("playground cut 3")?.status()?.success());
+    until("the node is cut off", || {
+        Ok(String::from_utf8(duet("status --only-nodes 3")?.output()?.stdout)?.contains("node 3 is cut off"))
+    })
 }

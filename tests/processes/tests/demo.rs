@@ -31,6 +31,7 @@ fn the_demo_keeps_its_promises() -> Result<()> {
     ensure!(figure("reads")? > 1000, "{shown}");
     ensure!(shown.contains("the cart has the changes of both sides: apples 6, tea 1"), "{shown}");
     ensure!(shown.contains("one deferred sale is booked, and 0 tea is left"), "{shown}");
+    ensure!(shown.contains("3 of its sales are booked, 1 is refused"), "{shown}");
     ensure!(shown.contains("$ duet ns switch unicode --to strong") && shown.contains("writes |"), "{shown}");
     Ok(())
 }

@@ -4,9 +4,10 @@ use std::fmt;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use duet_proto::{
-    NodeId, check_address,
+    NodeId,
     enrolment::{Fingerprint, Hidden, InvitationSecret},
     frame,
+    sites::check_centre,
 };
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +36,8 @@ pub enum Purpose {
     Client,
     /// A node, perhaps in the place of another one.
     Node(Option<NodeId>),
+    /// A site.
+    Site,
 }
 
 /// The fault of a text. It never quotes the text, which may be most of a secret.
@@ -82,7 +85,7 @@ impl Token {
         let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
         let (body, check) = bytes.split_last_chunk::<CHECK_BYTES>()?;
         let token: Token = frame::decode(body).ok().filter(|_| Fingerprint::of(body).0.starts_with(check))?;
-        token.signers.iter().all(|address| check_address(address).is_ok()).then_some(token)
+        token.signers.iter().all(|address| check_centre(address).is_ok()).then_some(token)
     }
 }
 

@@ -62,6 +62,7 @@ pub(crate) fn assemble(topology: &Topology, reports: &Reports, now: Duration) ->
         cluster.notes.push("start the missing nodes; if they are lost for good, see: duet recover --help".into());
     }
 
+    cluster.add_centre(reports);
     cluster.add_outboxes(reports);
     cluster.add_cut_off(reports, now.as_millis() as u64);
 

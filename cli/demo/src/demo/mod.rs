@@ -5,6 +5,7 @@
 //! strong     an import, a leader that is killed
 //! eventual   a partition, with writes on both sides
 //!            stock     a strong namespace in the same partition, with deferred writes
+//! shop       a site that sells without its link, and through a power failure
 //! switch     both namespaces change their mode under load, there and back, with nodes killed
 //!            load      clients, and a ledger of their answers; also used by `strong`
 //!            watch     follows one switch from the command to its end
@@ -16,6 +17,7 @@ mod cart;
 mod conflict;
 mod eventual;
 mod load;
+mod shop;
 mod stock;
 mod strong;
 mod switch;
@@ -58,8 +60,13 @@ pub async fn run(options: &Demo, globals: &Globals) -> Result<Exit, Failure> {
     }
     let temporary = std::env::temp_dir().join(format!("duet-demo-{}", std::process::id()));
     let dir = options.dir.clone().unwrap_or_else(|| temporary.clone());
-    let playground =
-        args::Playground { nodes: Some(3), dir, base_port: options.dir.is_none().then_some(0), ..Default::default() };
+    let playground = args::Playground {
+        nodes: Some(3),
+        sites: 1,
+        dir,
+        base_port: options.dir.is_none().then_some(0),
+        ..Default::default()
+    };
     let mut nodes = Playground::prepare(&playground, true)?;
     let data = options.data.clone().map_or_else(|| write_characters(nodes.dir()), Ok)?;
     let result = tokio::select! {
@@ -99,6 +106,7 @@ async fn show(data: &Path, globals: &Globals, nodes: &mut Playground) -> Result<
     let client = connect(&globals).await?;
     let records = strong::show(data, &client, nodes).await?;
     let carts = eventual::show(&client, nodes, &globals).await?;
+    shop::show(&client, nodes).await?;
     switch::show(&client, nodes, &globals, &switch::Before { records, carts }).await?;
     print(&format!("\n{}", verdict::in_step(&client).await?.render()));
     print(&format!(

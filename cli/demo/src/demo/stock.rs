@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::{PATIENCE, create, detail};
 
 const NAMESPACE: &str = "stock";
-const KEY: &str = "tea";
+pub(super) const KEY: &str = "tea";
 /// The stock before the partition. It covers the sale of the majority, and one of the two deferred sales.
 const TEA: i64 = 5;
 const SOLD_BY_MAJORITY: i64 = 3;
@@ -84,13 +84,16 @@ pub(super) async fn verify(client: &Client) -> Result<(), Failure> {
     Ok(stock.dismiss_deferred(refused).await?)
 }
 
-async fn sale(stock: &Namespace, amount: i64) -> Result<Submitted, ClientError> {
+pub(super) async fn sale(stock: &Namespace, amount: i64) -> Result<Submitted, ClientError> {
     let in_stock = [(Element::counter(KEY), Check::AtLeast(amount))];
     stock.batch().when_elements(in_stock, |then| then.add(KEY, -amount), |none| none).run_or_defer().await
 }
 
 /// Waits until a condition holds. `otherwise` is the message if it never does.
-async fn until(otherwise: &str, mut holds: impl AsyncFnMut() -> Result<bool, ClientError>) -> Result<(), Failure> {
+pub(super) async fn until(
+    otherwise: &str,
+    mut holds: impl AsyncFnMut() -> Result<bool, ClientError>,
+) -> Result<(), Failure> {
     let deadline = Instant::now() + PATIENCE;
     while !holds().await? {
         if Instant::now() > deadline {

@@ -58,7 +58,7 @@ pub(super) async fn show(
     globals: &Globals,
     before: &Before,
 ) -> Result<(), Failure> {
-    step(10, "Both namespaces switch their mode while clients write and read");
+    step(11, "Both namespaces switch their mode while clients write and read");
     let clients = clients(nodes, globals).await?;
     let (unicode, carts) = load(&clients, before).await?;
     let mut show = Show { client, clients, unicode, carts, last_words: Vec::new(), switches: Vec::new() };
@@ -66,7 +66,7 @@ pub(super) async fn show(
     show.change_back(nodes).await?;
     show.two_copies(nodes).await?;
 
-    step(13, "The verdict");
+    step(14, "The verdict");
     let Show { unicode, carts, last_words, switches, .. } = show;
     let loads = [(strong::NAMESPACE, unicode), (eventual::NAMESPACE, carts)].into_iter().chain(last_words);
     let verdict = Verdict::of(client, loads.collect()).await?;
@@ -138,7 +138,7 @@ impl Show<'_> {
 
     /// Switches both back, with a crashed node.
     async fn change_back(&mut self, nodes: &mut Playground) -> Result<(), Failure> {
-        step(11, "A node crashes, and both switch back");
+        step(12, "A node crashes, and both switch back");
         let dead = self.bystander().await?;
         self.kill(nodes, dead, strong::NAMESPACE).await?;
 
@@ -169,7 +169,7 @@ impl Show<'_> {
 
     /// Shows that the switch does not need the crashed node if every write has two copies.
     async fn two_copies(&mut self, nodes: &mut Playground) -> Result<(), Failure> {
-        step(12, "With two copies of every write, the switch needs no particular node");
+        step(13, "With two copies of every write, the switch needs no particular node");
         typed(&format!("duet ns set-copies {} 2", eventual::NAMESPACE));
         self.client.admin().set_copies(eventual::NAMESPACE, 2).await?;
         watch::stable(self.client, eventual::NAMESPACE).await?;

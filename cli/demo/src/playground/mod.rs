@@ -6,6 +6,7 @@
 //!     client.env        DUET_ENDPOINTS, DUET_CACERT, DUET_CERT, DUET_KEY (the admin's), DUET_URLS
 //!     cut cut.done      the nodes that `duet playground cut` has cut off
 //!     nodeN/            duetd.toml  node.pem node.key  data/  duetd.log  pid (while it runs)
+//!     shop-N/           the same for a site, with its own client.env
 //! ```
 //!
 //! Nodes run in process groups of their own. Ctrl-C therefore reaches this process alone, which
@@ -18,8 +19,10 @@
 
 mod outage;
 mod run;
+pub(crate) mod sites;
 
 use std::{
+    collections::BTreeMap,
     ffi::OsString,
     fs,
     net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
@@ -32,6 +35,7 @@ use std::{
 
 use duet_client::{Client, ClientError, Error, NewNamespace, Retention, Tls};
 use duet_command::{
+    contexts::Context,
     failure::{Failure, about},
     files::{quoted, replace},
     pki,
@@ -79,6 +83,9 @@ pub(crate) struct Layout {
     /// The ports for etcd clients, once they have been served.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) etcd: Vec<u16>,
+    /// The ports of the sites.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    sites: Vec<u16>,
 }
 
 /// A running playground. Dropping it kills the nodes; [`Playground::stop`] stops them.
@@ -87,11 +94,11 @@ pub(crate) struct Playground {
     dir: PathBuf,
     layout: Layout,
     duetd: PathBuf,
-    running: Vec<Option<Child>>,
+    running: BTreeMap<NodeId, Child>,
     links: Option<Links>,
     /// The ports for etcd clients, if they are served.
     etcd: Vec<u16>,
-    /// The ports of the HTTP API. The demo has none.
+    /// The ports of the HTTP API, of the nodes and then of the sites. The demo has none.
     api: Vec<u16>,
     _lock: Flock<fs::File>,
 }
@@ -120,8 +127,12 @@ impl Playground {
             layout.etcd = etcd_ports(&layout.ports, options.base_port)?;
             layout.save(&dir)?;
         }
+        if options.sites as usize > layout.sites.len() {
+            sites::add_ports(&mut layout, options.sites as usize)?;
+            layout.save(&dir)?;
+        }
         certificates(&dir, &layout)?;
-        let running = layout.ports.iter().map(|_| None).collect();
+        let running = BTreeMap::new();
         let etcd = if options.etcd { layout.etcd.clone() } else { Vec::new() };
         let api = if is_demo { Vec::new() } else { api_ports(&layout, options.base_port)? };
         let playground = Playground { running, dir, layout, duetd, links: None, etcd, api, _lock: lock };
@@ -135,7 +146,7 @@ impl Playground {
     /// # Errors
     /// If a port is taken, or a node does not become ready.
     pub(crate) async fn start(&mut self) -> Result<(), Failure> {
-        for port in self.layout.ports.iter().chain(&self.etcd).copied() {
+        for port in self.layout.ports.iter().chain(&self.etcd).chain(&self.layout.sites).copied() {
             let deadline = Instant::now() + Duration::from_secs(10);
             // After a playground was killed, its nodes may still be stopping.
             while let Err(error) = free(port) {
@@ -172,10 +183,7 @@ impl Playground {
     /// # Errors
     /// If the cluster does not answer.
     pub(crate) async fn create_etcd(&self) -> Result<(), Failure> {
-        let file = |name: &str| self.dir.join(name);
-        let tls = Tls::load(&file("ca.pem"), &file("admin.pem"), &file("admin.key"));
-        let tls = tls.map_err(|error| Failure::failed(error.to_string()))?;
-        let client = Client::builder().endpoints(self.summary().endpoints).tls(tls).connect().await?;
+        let client = self.admin().await?;
         match client.admin().create_namespace(ETCD_NAMESPACE, NewNamespace::strong()).await {
             Ok(_) => {}
             Err(ClientError::Cluster(Error::NamespaceExists { .. })) => return Ok(()),
@@ -184,6 +192,17 @@ impl Playground {
         let keep = Retention::Millis(ETCD_HISTORY.as_millis() as u64);
         client.admin().set_history(ETCD_NAMESPACE, Some(keep)).await?;
         Ok(client.admin().set_closed(None, false).await?)
+    }
+
+    /// Returns the context of the cluster's administrator.
+    pub(crate) fn context(&self) -> Context {
+        let [cacert, cert, key] = ["ca.pem", "admin.pem", "admin.key"].map(|name| self.dir.join(name));
+        let endpoints = self.nodes().into_iter().map(|node| self.address(node).to_string()).collect();
+        Context { endpoints, cacert, cert, key, zone: None }
+    }
+
+    async fn admin(&self) -> Result<Client, Failure> {
+        connect(self.context()).await
     }
 
     /// The ids of the nodes.
@@ -210,7 +229,8 @@ impl Playground {
     /// The address on which a node listens, also for HTTP.
     #[must_use]
     pub(crate) fn listen(&self, node: NodeId) -> SocketAddr {
-        (Ipv4Addr::LOCALHOST, self.layout.ports.get(index(node)).copied().unwrap_or_default()).into()
+        let port = sites::position(node).map_or(self.layout.ports.get(index(node)), |at| self.layout.sites.get(at));
+        (Ipv4Addr::LOCALHOST, port.copied().unwrap_or_default()).into()
     }
 
     /// The links between running nodes with relays.
@@ -222,7 +242,7 @@ impl Playground {
     /// The process id of a node, if it runs.
     #[must_use]
     pub(crate) fn pid(&self, node: NodeId) -> Option<u32> {
-        self.running.get(index(node))?.as_ref()?.id()
+        self.running.get(&node)?.id()
     }
 
     /// The addresses, processes and files of the cluster.
@@ -235,10 +255,19 @@ impl Playground {
             pid: self.pid(id).unwrap_or_default(),
             log: self.log(id),
         });
+        let sites = self.sites().into_iter().map(|id| SiteSummary {
+            name: sites::name(id).unwrap_or_default(),
+            address: self.listen(id),
+            api: self.api_url(id),
+            env: self.variables_of(id),
+            pid: self.pid(id).unwrap_or_default(),
+            log: self.log(id),
+        });
         Summary {
+            sites: sites.collect(),
             dir: self.dir.clone(),
             env: self.dir.join("client.env"),
-            endpoints: self.nodes().into_iter().map(|n| self.address(n).to_string()).collect(),
+            endpoints: self.context().endpoints,
             api: self.api_urls(),
             nodes: nodes.collect(),
         }
@@ -257,7 +286,7 @@ impl Playground {
     }
 
     fn home(&self, node: NodeId) -> PathBuf {
-        self.dir.join(format!("node{node}"))
+        self.dir.join(sites::name(node).unwrap_or(format!("node{node}")))
     }
 
     /// Starts a node that does not run.
@@ -288,7 +317,11 @@ impl Playground {
             let config = fs::read_to_string(self.config(node)).map_err(about(&self.config(node)))?;
             command.env("DUETD_ETCD_LISTENERS", etcd_listeners(&config, *port));
         }
-        if let Some(port) = self.api.get(index(node)) {
+        // Only a signer can enrol a site.
+        if !self.layout.sites.is_empty() && sites::position(node).is_none() {
+            command.env("DUETD_TLS_RENEW", "on").env("DUETD_TLS_CA_KEY", self.dir.join("ca.key"));
+        }
+        if let Some(port) = self.api_port(node) {
             command.env("DUETD_API_LISTEN", format!("127.0.0.1:{port}"));
             command.env("DUETD_API_ANONYMOUS", std::env::var_os("DUETD_API_ANONYMOUS").unwrap_or("admin".into()));
         }
@@ -303,9 +336,7 @@ impl Playground {
         if let Some(links) = &self.links {
             links.add_process(node, pid);
         }
-        if let Some(slot) = self.running.get_mut(index(node)) {
-            *slot = Some(child);
-        }
+        self.running.insert(node, child);
         replace(&home.join("pid"), format!("{pid}\n").as_bytes())
     }
 
@@ -317,8 +348,8 @@ impl Playground {
         let deadline = Instant::now() + PATIENCE;
         for &node in nodes {
             while !answers_ready(self.listen(node)).await {
-                let exited = match self.running.get_mut(index(node)) {
-                    Some(Some(child)) => child.try_wait()?.map(describe),
+                let exited = match self.running.get_mut(&node) {
+                    Some(child) => child.try_wait()?.map(describe),
                     _ => Some("it is not running".into()),
                 };
                 let why = match exited {
@@ -333,7 +364,8 @@ impl Playground {
                 let tail = tail(&log);
                 let log = log.display();
                 return Err(Failure::failed(format!(
-                    "node {node} did not start: {why}. The last lines of {log}:\n{tail}"
+                    "{} did not start: {why}. The last lines of {log}:\n{tail}",
+                    title(node)
                 )));
             }
         }
@@ -346,7 +378,7 @@ impl Playground {
     /// If it is not running.
     pub(crate) async fn kill(&mut self, node: NodeId) -> Result<(), Failure> {
         let gone = || Failure::failed(format!("node {node} is not running"));
-        let mut child = self.running.get_mut(index(node)).and_then(Option::take).ok_or_else(gone)?;
+        let mut child = self.running.remove(&node).ok_or_else(gone)?;
         child.kill().await?;
         let _ = fs::remove_file(self.home(node).join("pid"));
         Ok(())
@@ -355,13 +387,11 @@ impl Playground {
     /// Waits until a node exits by itself. Returns the reason.
     pub(crate) async fn exited(&mut self) -> (NodeId, String) {
         loop {
-            for (at, slot) in self.running.iter_mut().enumerate() {
-                if let Some(Ok(Some(status))) = slot.as_mut().map(Child::try_wait) {
-                    *slot = None;
-                    let node = NodeId(at as u32 + 1);
-                    let _ = fs::remove_file(self.home(node).join("pid"));
-                    return (node, describe(status));
-                }
+            let ended = self.running.iter_mut().find_map(|(node, child)| Some((*node, child.try_wait().ok()??)));
+            if let Some((node, status)) = ended {
+                self.running.remove(&node);
+                let _ = fs::remove_file(self.home(node).join("pid"));
+                return (node, describe(status));
             }
             sleep(Duration::from_millis(200)).await;
         }
@@ -369,18 +399,16 @@ impl Playground {
 
     /// Stops all nodes. Kills those that do not stop in time.
     pub(crate) async fn stop(&mut self) {
-        for child in self.running.iter().flatten() {
+        for child in self.running.values() {
             if let Some(pid) = child.id() {
                 let _ = signal::kill(Pid::from_raw(pid as i32), Signal::SIGTERM);
             }
         }
-        for node in self.nodes() {
-            if let Some(mut child) = self.running.get_mut(index(node)).and_then(Option::take) {
-                if timeout(PATIENCE / 4, child.wait()).await.is_err() {
-                    let _ = child.kill().await;
-                }
-                let _ = fs::remove_file(self.home(node).join("pid"));
+        while let Some((node, mut child)) = self.running.pop_first() {
+            if timeout(PATIENCE / 4, child.wait()).await.is_err() {
+                let _ = child.kill().await;
             }
+            let _ = fs::remove_file(self.home(node).join("pid"));
         }
     }
 
@@ -406,22 +434,40 @@ impl Playground {
             let text = toml::to_string(&config).map_err(|e| Failure::failed(e.to_string()))?;
             replace(&path, text.as_bytes())?;
         }
-        let endpoints: Vec<String> = self.nodes().into_iter().map(|n| self.address(n).to_string()).collect();
-        let file = |name: &str| quoted(&self.dir.join(name));
-        let env = format!(
-            "DUET_ENDPOINTS={}\nDUET_CACERT={}\nDUET_CERT={}\nDUET_KEY={}\nDUET_URLS={}\n",
-            endpoints.join(","),
-            file("ca.pem"),
-            file("admin.pem"),
-            file("admin.key"),
-            self.api_urls().join(","),
-        );
-        replace(&self.dir.join("client.env"), env.as_bytes())
+        write_variables(&self.dir.join("client.env"), &self.context(), &self.api_urls())
+    }
+
+    fn api_port(&self, node: NodeId) -> Option<u16> {
+        self.api.get(sites::position(node).map_or(index(node), |at| self.layout.ports.len() + at)).copied()
+    }
+
+    fn api_url(&self, node: NodeId) -> Option<String> {
+        self.api_port(node).map(|port| format!("http://127.0.0.1:{port}"))
     }
 
     fn api_urls(&self) -> Vec<String> {
-        self.api.iter().map(|port| format!("http://127.0.0.1:{port}")).collect()
+        self.nodes().into_iter().filter_map(|node| self.api_url(node)).collect()
     }
+}
+
+/// Returns `node 3`, or the name of a site.
+fn title(id: NodeId) -> String {
+    sites::name(id).unwrap_or(format!("node {id}"))
+}
+
+/// Returns a client for the files of a context.
+pub(crate) async fn connect(Context { endpoints, cacert, cert, key, .. }: Context) -> Result<Client, Failure> {
+    let tls = Tls::load(&cacert, &cert, &key).map_err(|error| Failure::failed(error.to_string()))?;
+    Ok(Client::builder().endpoints(endpoints).tls(tls).connect().await?)
+}
+
+fn write_variables(path: &Path, context: &Context, urls: &[String]) -> Result<(), Failure> {
+    let [cacert, cert, key] = [&context.cacert, &context.cert, &context.key].map(|file| quoted(file));
+    let (endpoints, urls) = (context.endpoints.join(","), urls.join(","));
+    let text = format!(
+        "DUET_ENDPOINTS={endpoints}\nDUET_CACERT={cacert}\nDUET_CERT={cert}\nDUET_KEY={key}\nDUET_URLS={urls}\n"
+    );
+    replace(path, text.as_bytes())
 }
 
 /// A running playground, for scripts.
@@ -432,6 +478,18 @@ pub(crate) struct Summary {
     pub(crate) endpoints: Vec<String>,
     pub(crate) api: Vec<String>,
     pub(crate) nodes: Vec<NodeSummary>,
+    pub(crate) sites: Vec<SiteSummary>,
+}
+
+/// A site of a running playground.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct SiteSummary {
+    pub(crate) name: String,
+    pub(crate) address: SocketAddr,
+    pub(crate) api: Option<String>,
+    pub(crate) env: PathBuf,
+    pub(crate) pid: u32,
+    pub(crate) log: PathBuf,
 }
 
 /// A node of a running playground.
@@ -566,7 +624,7 @@ fn layout(dir: &Path, options: &args::Playground, is_demo: bool) -> Result<Layou
         return Ok(layout);
     }
     let nodes = options.nodes.unwrap_or(3) as u16;
-    let by_hand = !is_demo && !options.direct && nodes > 1;
+    let by_hand = !is_demo && !options.direct && (nodes > 1 || options.sites > 0);
     let mut ports = match options.base_port {
         // The ports after those of the nodes may be meant for etcd clients, or for another playground.
         Some(1..) if by_hand => {
@@ -580,7 +638,7 @@ fn layout(dir: &Path, options: &args::Playground, is_demo: bool) -> Result<Layou
     };
     let relays = ports.split_off(nodes.into());
     let cluster = ClusterName::new("playground").map_err(|e| Failure::failed(e.to_string()))?;
-    let layout = Layout { cluster, ports, relays, by_hand, etcd: Vec::new() };
+    let layout = Layout { cluster, ports, relays, by_hand, etcd: Vec::new(), sites: Vec::new() };
     layout.save(dir)?;
     Ok(layout)
 }
@@ -644,10 +702,11 @@ fn etcd_ports(ports: &[u16], base: Option<u16>) -> Result<Vec<u16>, Failure> {
 /// Returns ports for the HTTP API: from 7480 on, or any free ones if a base was chosen. The ports after a base may be meant
 /// for another playground.
 fn api_ports(layout: &Layout, base: Option<u16>) -> Result<Vec<u16>, Failure> {
-    let nodes = layout.ports.len();
+    let nodes = layout.ports.len() + layout.sites.len();
     let usual = (7480..7580).filter(|port| base.is_none() && free(*port).is_ok());
-    let is_spare =
-        |port: &u16| ![&layout.ports, &layout.relays, &layout.etcd].iter().any(|ports| ports.contains(port));
+    let is_spare = |port: &u16| {
+        ![&layout.ports, &layout.relays, &layout.etcd, &layout.sites].iter().any(|ports| ports.contains(port))
+    };
     Ok(usual.chain(choose_ports(4 * nodes as u16, Some(0))?).filter(is_spare).take(nodes).collect())
 }
 

@@ -16,7 +16,7 @@ use nix::fcntl::{Flock, FlockArg};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::{Layout, Playground};
+use super::{Layout, Playground, sites};
 use crate::args::Outage;
 
 const REQUEST: &str = "cut";
@@ -30,6 +30,7 @@ const CONFIRMATION_TIME: Duration = Duration::from_secs(30);
 #[derive(Serialize)]
 struct Document<'a> {
     cut: &'a [NodeId],
+    sites: &'a [String],
 }
 
 /// Runs one of the commands.
@@ -51,16 +52,26 @@ pub(super) async fn run(outage: &Outage, printer: Printer) -> Result<(), Failure
         sleep(POLL).await;
     }
 
-    printer.answer(&Document { cut: &side }, || {
-        if side.is_empty() {
-            return "all nodes reach each other again".into();
-        }
-        format!(
-            "the other nodes no longer reach {0}. To be a client at that site, add --only-nodes {list}:\n\n  \
-             duet status --only-nodes {list}\n\nTo end the outage: duet playground heal --dir {1}",
-            nodes(&side),
-            quoted(dir)
-        )
+    let names = Vec::from_iter(side.iter().copied().filter_map(sites::name));
+    let side = &side[..side.len() - names.len()];
+    printer.answer(&Document { cut: side, sites: &names }, || {
+        let cut = match (side, &names[..]) {
+            ([], []) => return "all nodes reach each other again".into(),
+            ([], [first, ..]) => format!(
+                "the office no longer reaches {}. To be a client there:\n\n  duet status --context {}",
+                names.join(", "),
+                super::run::context_of(first)
+            ),
+            _ => {
+                let list = Vec::from_iter(side.iter().map(ToString::to_string)).join(",");
+                format!(
+                    "the other nodes no longer reach {}. To be a client at that site, add --only-nodes {list}:\n\n  \
+                     duet status --only-nodes {list}",
+                    nodes(side)
+                )
+            }
+        };
+        format!("{cut}\n\nTo end the outage: duet playground heal --dir {}", quoted(dir))
     })
 }
 
@@ -72,6 +83,16 @@ fn check(dir: &Path, side: &[NodeId]) -> Result<(), Failure> {
         let dir = dir.display();
         Failure::failed(format!("no playground is running in {dir}; start one, or name its directory with --dir"))
     })?;
+    let (shops, side): (Vec<NodeId>, Vec<NodeId>) = side.iter().partition(|id| sites::position(**id).is_some());
+    if let Some(name) =
+        shops.iter().find(|id| sites::position(**id) >= Some(layout.sites.len())).and_then(|id| sites::name(*id))
+    {
+        return Err(Failure::usage(format!("the playground has no site {name}; start it with more --sites")));
+    }
+    if !shops.is_empty() && !cfg!(target_os = "linux") {
+        return Err(Failure::failed("only Linux tells the playground which packets come from a site"));
+    }
+
     let count = layout.ports.len();
     if let Some(node) = side.iter().find(|node| !(1..=count).contains(&(node.0 as usize))) {
         return Err(Failure::usage(format!("the playground has no node {node}; its nodes are 1 to {count}")));

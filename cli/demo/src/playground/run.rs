@@ -3,7 +3,7 @@
 use std::{io, thread};
 
 use duet_command::{
-    contexts::{Context, Contexts},
+    contexts::Contexts,
     failure::{Exit, Failure},
     files::quoted,
     output::{Printer, counted, say, table},
@@ -12,7 +12,7 @@ use duet_command::{
 use nix::unistd::{getpgrp, tcgetpgrp};
 use tokio::{sync::mpsc, time::interval};
 
-use super::{Playground, outage};
+use super::{Playground, outage, sites, title};
 use crate::args;
 
 /// The context of the playground that was started last.
@@ -29,6 +29,7 @@ pub async fn run(options: &args::Playground, printer: Printer) -> Result<Exit, F
     say(format!("starting {} in {} …", counted(count as u64, "node"), cluster.dir().display()));
     let start = async {
         cluster.start().await?;
+        cluster.start_sites("*").await?;
         if options.etcd { cluster.create_etcd().await } else { Ok(()) }
     };
     let started = tokio::select! {
@@ -71,6 +72,19 @@ pub async fn run(options: &args::Playground, printer: Printer) -> Result<Exit, F
             );
         }
         let dir = quoted(&options.dir);
+        if let Some(shop) = summary.sites.first().map(|site| &site.name) {
+            let rows = summary.sites.iter().map(|site| {
+                vec![site.name.clone(), context_of(&site.name), site.pid.to_string(), site.api.clone().unwrap_or_default()]
+            });
+            let sites = table(&["SITE", "CONTEXT", ">PID", "HTTP API"], rows);
+            let there = context_of(shop);
+            return format!(
+                "\n{nodes}\n{sites}\nThe cluster is ready, and so are its sites. In another terminal:\n\n  {connect}\n  duet ns create \
+                 stock\n  duet add stock tea 10\n  duet site list\n  duet playground cut {shop} --dir {dir}\n  duet add stock \
+                 tea -2 --defer --context {there}\n  duet playground heal --dir {dir}\n  duet get stock tea\n\nCtrl-C stops \
+                 them. The next `duet playground` in this directory starts them again with their data.\n"
+            );
+        }
         let outage = match cluster.links() {
             Some(_) => format!("To try an outage:\n\n  duet playground cut {count} --dir {dir}\n\n"),
             None => String::new(),
@@ -97,12 +111,12 @@ pub async fn run(options: &args::Playground, printer: Printer) -> Result<Exit, F
                 } else {
                     "stop this playground and run it again to start the node"
                 };
-                say(format!("node {node} has stopped: {how}; {start}"));
+                say(format!("{} has stopped: {how}; {start}", title(node)));
             }
             () = next_line(&mut enter) => for node in std::mem::take(&mut stopped) {
                 match cluster.spawn(node) {
-                    Ok(()) => say(format!("node {node} is starting")),
-                    Err(failure) => say(format!("node {node} cannot be started: {failure}")),
+                    Ok(()) => say(format!("{} is starting", title(node))),
+                    Err(failure) => say(format!("{} cannot be started: {failure}", title(node))),
                 }
             }
         }
@@ -115,10 +129,18 @@ pub async fn run(options: &args::Playground, printer: Printer) -> Result<Exit, F
     }
 }
 
+/// Returns the name of a site's context.
+pub(super) fn context_of(site: &str) -> String {
+    format!("{CONTEXT}-{site}")
+}
+
 fn save_context(cluster: &Playground) -> Result<(), Failure> {
-    let [cacert, cert, key] = ["ca.pem", "admin.pem", "admin.key"].map(|name| cluster.dir().join(name));
-    let context = Context { endpoints: cluster.summary().endpoints, cacert, cert, key, zone: None };
-    Contexts::of_user()?.save(&CONTEXT.parse().map_err(Failure::failed)?, &context)
+    let contexts = Contexts::of_user()?;
+    for site in cluster.sites() {
+        let name = context_of(&sites::name(site).unwrap_or_default());
+        contexts.save(&name.parse().map_err(Failure::failed)?, &cluster.site_context(site))?;
+    }
+    contexts.save(&CONTEXT.parse().map_err(Failure::failed)?, &cluster.context())
 }
 
 fn is_in_foreground() -> bool {

@@ -6,12 +6,12 @@
 use std::{cmp::Reverse, collections::BTreeSet};
 
 use duet_proto::{
-    Error, Level, NamespaceName, NodeId, NodePhase, Who,
+    Error, Level, NamespaceName, NodeId, NodePhase, Role, Who,
     enrolment::{
         EnrolledKey, EnrolmentAdmin, Fingerprint, Invitation, InvitationState, Invitee, KeyOwner, Signer,
         server_admin, server_of_admin,
     },
-    limits,
+    limits, sites,
 };
 
 use super::{Goal, Plan, changing, invalid, nodes, teams};
@@ -79,6 +79,9 @@ fn invite(view: &View, secret: Fingerprint, new: &Invitation, now_ms: u64) -> Re
         Some(_) if new.uses > 1 => return Err(invalid("an invitation that replaces a node has one use".into())),
         _ => {}
     }
+    if let Invitee::Client { name, role } = &new.invitee {
+        check_name(view, name, *role, now_ms)?;
+    }
     if signers(view).is_empty() {
         let why = "no node has the authority's key, so none could enrol a newcomer; see docs/certificates.md";
         return Err(invalid(why.into()));
@@ -96,6 +99,40 @@ fn invite(view: &View, secret: Fingerprint, new: &Invitation, now_ms: u64) -> Re
     let inviters = old.iter().filter(|(secret, _)| view.inviters.contains_key(*secret));
     let plan = inviters.fold(plan, |plan, (secret, _)| plan.delete(Key::Inviter(**secret)));
     Ok(old.into_iter().fold(plan, |plan, (secret, _)| plan.delete(Key::Invitation(*secret))))
+}
+
+/// Refuses a name with which a site would share its grants with a client, or its marks with another site.
+fn check_name(view: &View, name: &str, role: Role, now_ms: u64) -> Result<(), Error> {
+    let has = view.cluster_level().level;
+    if role == Role::Site && has <= Level::OLDEST_SERVED {
+        return Err(Error::NeedsUpgrade { what: "sites".into(), needs: Level::NEWEST, has });
+    }
+
+    let enrolled = view.enrolled.values().filter_map(|entry| match &*entry.record {
+        EnrolledKey { owner: KeyOwner::Client { name, role }, revoked: false, .. } => Some((name, *role)),
+        _ => None,
+    });
+    let invited = view.invitations.values().filter_map(|entry| match &entry.record.invitee {
+        Invitee::Client { name, role } if entry.record.state(now_ms) == InvitationState::Open => Some((name, *role)),
+        _ => None,
+    });
+    for (other, other_role) in enrolled.chain(invited) {
+        match (role == Role::Site, other_role == Role::Site) {
+            (true, false) if other == name => {
+                return Err(invalid(format!("{name} is a client; give the site another name")));
+            }
+            (false, true) if other == name => {
+                return Err(invalid(format!("{name} is a site; give the client another name")));
+            }
+            (true, true) if other != name && sites::id_of(other) == sites::id_of(name) => {
+                return Err(invalid(format!(
+                    "the site {other} has the id that this name would give; choose another name"
+                )));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Adds to the plan of a new invitation who has asked for it. Otherwise it would outlive the access of that administrator.

@@ -121,7 +121,8 @@ impl Draft<'_> {
         let mut may_have_run = self.may_have_run;
         planted_bug!(cluster, RetriesAreFirstCopies, may_have_run = false);
         if self.has_terms {
-            entry.terms = Some(Terms { seen, failed: None, may_have_run });
+            let written_ms = self.write.is_eventual.then_some(entry.deferred_ms);
+            entry.terms = Some(Terms { seen, failed: None, may_have_run, written_ms });
         } else {
             for Seen { unchanged, deadline_ms, .. } in seen {
                 let conditions =
@@ -134,6 +135,8 @@ impl Draft<'_> {
 
     async fn show(&self) -> Result<Scene, Error> {
         let Submission { id, request, intent, deadline, .. } = self.write;
+        let copy = self.serving.cluster.copy(&request.namespace);
+        let _whole = futures::future::OptionFuture::from(copy.as_ref().map(|copy| copy.whole())).await.transpose()?;
         let changed = intent.all_changes().flat_map(Target::of_change);
         let mut needs_value = BTreeMap::from_iter(changed.map(|target| (target, false)));
         for condition in &intent.conditions {

@@ -7,9 +7,10 @@
 use std::collections::VecDeque;
 
 use duet_proto::{
-    Answer, Class, DataRequest, Error, Op, Outcome,
-    deferred::{Form, FreshResults, Handling, Intent, Replay, ReplayedWrite},
+    Answer, Class, DataRequest, Error, NodeId, Op, Outcome,
+    deferred::{Form, FreshResults, Handling, Intent, MarkId, Replay, ReplayedWrite},
     planted_bug,
+    sites::Series,
 };
 use duet_store::{Batch, StoreError};
 use tokio::time::{Instant, timeout_at};
@@ -48,12 +49,16 @@ pub(super) async fn run(turn: &mut Turn<'_>, writes: &mut VecDeque<Queued>) -> V
         let fits = |write: &&Submission| {
             let has_room = bytes < REPLAYED_BYTES;
             bytes += postcard::experimental::serialized_size(&write.request.op).unwrap_or_default() as u64;
-            has_room && write.id == id
+            has_room && write.id == id && !write.is_eventual
         };
-        let sent = Vec::from_iter(writes.iter().map(|queued| &queued.write).take(most).take_while(fits));
+        // Each series of a site has a mark of its own.
+        let copy = cluster.copy(&outbox.rows.name);
+        let series = Series::of(first);
+        let room = if copy.is_some() { most.min((Series(series.0 + 1).base() - first) as usize) } else { most };
+        let sent = Vec::from_iter(writes.iter().map(|queued| &queued.write).take(room).take_while(fits));
         let count = sent.len();
         let until = sent.iter().map(|write| write.until).fold(*until, Instant::min);
-        if !matches!(timeout_at(until, reserve(turn, first + count as u64)).await, Ok(Ok(()))) {
+        if count == 0 || !matches!(timeout_at(until, reserve(turn, first + count as u64)).await, Ok(Ok(()))) {
             break;
         }
 
@@ -61,11 +66,24 @@ pub(super) async fn run(turn: &mut Turn<'_>, writes: &mut VecDeque<Queued>) -> V
             + until.saturating_duration_since(Instant::now()).as_millis() as u64
             + cluster.clock.drift_ms();
         let replayed = (first..).zip(sent).map(|(number, write)| replayed(number, write, until_ms)).collect();
-        let mark = mark_id(cluster, id.namespace, true);
+        let mark =
+            copy.as_ref().map_or(mark_id(cluster, id.namespace, true), |_| MarkId::of_series(NodeId(0), series));
         let replay = Replay { node: cluster.config.me, mark, era, after: turn.numbers.mark, writes: replayed };
-        let request = replay.into_request(outbox.rows.name.clone(), id.namespace);
+        let name = outbox.rows.name.clone();
+        outbox.note_sent(first + count as u64 - 1);
+        let run = async {
+            let Some(copy) = &copy else {
+                return dispatch::call(serving, &replay.into_request(name, id.namespace), until).await;
+            };
+            let answer = copy.send(replay.into_request(name, copy.origin()?), until - Instant::now()).await?;
+            // A write without an entry would vanish from the site's reads until its copy has it.
+            if !cluster.has_planted(crate::Planted::SiteSalesVanish) {
+                copy.refresh().await;
+            }
+            Ok(answer)
+        };
 
-        match timeout_at(until, dispatch::call(serving, &request, until)).await {
+        match timeout_at(until, run).await {
             Ok(Ok(Answer { outcome: Outcome::Fresh(ran), meta })) if ran.mark < first + ran.results.len() as u64 => {
                 let FreshResults { mark, results } = *ran;
                 // With another mark, the replay is repeated. With the same one and no result, it has come too late.
@@ -77,8 +95,14 @@ pub(super) async fn run(turn: &mut Turn<'_>, writes: &mut VecDeque<Queued>) -> V
                     reply(writes, result.map(|outcome| Decision::Ran(Answer { outcome, meta: meta.clone() }.into())));
                 }
             }
+            // Another life of this process has used these numbers, so nothing has run.
+            Ok(Ok(Answer { outcome: Outcome::Fresh(ran), .. })) if copy.is_some() && ran.results.is_empty() => {
+                outbox.begin_series(cluster);
+            }
             // An entry would only be refused when the switch ends.
-            Ok(Err(Error::Changing { .. })) => (0..count).for_each(|_| reply(writes, Ok(Decision::Ordinary))),
+            Ok(Err(Error::Changing { .. })) if copy.is_none() => {
+                (0..count).for_each(|_| reply(writes, Ok(Decision::Ordinary)))
+            }
             Ok(Err(error)) if error.class() == Class::Retry && !matches!(error, Error::EpochChanged { .. }) => break,
             // One write may be the cause, for example by a quota.
             Ok(Err(error)) if error.class() != Class::Unknown && count > 1 => most = count / 2,

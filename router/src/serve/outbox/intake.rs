@@ -16,12 +16,16 @@ use duet_proto::{
     planted_bug,
 };
 use duet_store::{Batch, StoreError};
+use futures::future::OptionFuture;
 use tokio::{
     sync::oneshot,
     time::{Instant, timeout_at},
 };
 
-use super::{Numbers, Outbox, accepts, draft::Draft, fresh, knows_terms, replay::REPLAYED, tickets};
+use super::{
+    Attempt, Numbers, Outbox, accepts, draft::Draft, error_of, fresh, immediate, knows_terms, lists::Overlaid,
+    replay::REPLAYED, tickets,
+};
 use crate::{cluster::Cluster, serve::Serving};
 
 /// The time in which a write gets its result. After that, it gets a ticket.
@@ -34,6 +38,7 @@ pub(super) struct Queued {
 }
 
 /// A write that may be deferred.
+#[derive(Clone)]
 pub(super) struct Submission {
     pub(super) id: EpochId,
     pub(super) user: Who,
@@ -41,6 +46,8 @@ pub(super) struct Submission {
     certificates: Arc<[Bytes]>,
     pub(super) request: DataRequest,
     pub(super) intent: Intent,
+    /// Whether it is an eventual write of a site. It then gets its intent and its answer in its turn.
+    pub(super) is_eventual: bool,
     /// The end of the wait for a result.
     pub(super) until: Instant,
     pub(super) deadline: Instant,
@@ -52,6 +59,8 @@ pub(super) enum Decision {
     Ran(Box<Answer>),
     /// It is the entry with this number, which may not be synced yet.
     Stored(u64),
+    /// It is an eventual write with this answer, whose entry may not be synced yet.
+    Acknowledged(Box<Outcome>),
     /// It has not run, and must take the ordinary way.
     Ordinary,
 }
@@ -99,6 +108,7 @@ pub(crate) async fn write(
         certificates: client.certificates(),
         request: request.clone(),
         intent: intent.clone(),
+        is_eventual: false,
         until,
         deadline,
     };
@@ -114,12 +124,37 @@ pub(crate) async fn write(
     }
 }
 
+/// Answers an eventual write of a site, once its outbox has it.
+pub(crate) async fn acknowledge(
+    serving: &Serving,
+    client: &ClientContext,
+    request: &DataRequest,
+    deadline: Instant,
+) -> Result<Answer, Error> {
+    let cluster = &*serving.cluster;
+    let gone = || Error::NamespaceNotFound { name: request.namespace.clone() };
+    let write = Submission {
+        id: deferring_epoch(cluster, request).ok_or_else(gone)?,
+        user: client.requester().who.clone(),
+        certificates: client.certificates(),
+        request: request.clone(),
+        intent: Intent::default(),
+        is_eventual: true,
+        until: Instant::now(),
+        deadline,
+    };
+    let outbox = serving.outboxes.open(&request.namespace);
+    let answer = Intake { cluster, outbox: &outbox, request }.submit(write).await?;
+    answer.ok_or_else(|| Error::Overloaded { why: "the disk of this site is full".into() })
+}
+
 /// Returns the epoch in which this node may defer a request.
 fn deferring_epoch(cluster: &Cluster, request: &DataRequest) -> Option<EpochId> {
     let view = cluster.view();
     let record = &view.namespace(&request.namespace)?.record;
     let is_current = [record.epoch, Default::default()].contains(&request.epoch)
-        && request.attempt.is_none_or(|attempt| attempt.epoch == record.epoch)
+        // The writes of a site have the numbers of its centre.
+        && (request.attempt.is_none_or(|attempt| attempt.epoch == record.epoch) || cluster.copy(&request.namespace).is_some())
         && request.options.namespace_id.is_none_or(|id| id == record.id);
     (is_current && accepts(cluster, &view, record)).then_some(EpochId { namespace: record.id, epoch: record.epoch })
 }
@@ -171,6 +206,10 @@ impl Intake<'_> {
         let number = match decided.await.map_err(|_| unknown(StoreError::Closed))?? {
             Decision::Ran(answer) => return Ok(Some(*answer)),
             Decision::Ordinary => return Ok(None),
+            Decision::Acknowledged(outcome) => {
+                outbox.sync(cluster).await.map_err(unknown)?;
+                return Ok(Some(Answer { outcome: *outcome, meta: Meta::default() }));
+            }
             Decision::Stored(number) => number,
         };
         planted_bug!(cluster, TicketsBeforeSync, {
@@ -206,10 +245,14 @@ pub(super) async fn serve(serving: &Serving, outbox: &Outbox) {
 
         // These may be in the log under their numbers, so they must get their entries before any other write.
         for (number, Queued { write, reply }) in Box::pin(fresh::run(&mut turn, &mut writes)).await {
-            drop(reply.send(turn.store(&write, Some(number)).await));
+            drop(reply.send(turn.store(&write, Some(number), Batch::new()).await));
         }
         for Queued { write, reply } in writes {
-            drop(reply.send(turn.store(&write, None).await));
+            let decision = match write.is_eventual {
+                true => turn.acknowledge(write).await,
+                false => turn.store(&write, None, Batch::new()).await,
+            };
+            drop(reply.send(decision));
         }
         if outbox.totals().waiting > 0 {
             // A client that has left would not sync its entry, and the replay would wait for ever.
@@ -226,9 +269,13 @@ pub(super) struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    /// Continues the numbers after the refusals that a restore has brought.
+    /// Continues the numbers after the refusals that a restore has brought. A site begins a new series in each start: its disk may
+    /// have gone back, and the centre's mark would cover the numbers that it has used since.
     fn raise_numbers(&mut self, id: EpochId) -> Result<(), StoreError> {
         let cluster = &*self.serving.cluster;
+        if cluster.copy(&self.outbox.rows.name).is_some() && self.outbox.progress.borrow().series.is_none() {
+            self.outbox.begin_series(cluster);
+        }
         if self.numbers.above_copies_of != Some(id.namespace) {
             let last = tickets::last_copy(&**cluster.strong.store(), id.namespace, cluster.config.me)?;
             self.outbox.progress.send_modify(|progress| progress.totals.last = progress.totals.last.max(last));
@@ -243,8 +290,41 @@ impl Turn<'_> {
         write.request.attempt.map_or(Ok(None), |attempt| self.outbox.rows.number_of(store, &attempt))
     }
 
-    /// Adds the entry of a write. One that was `sent` under a number may have run, so it gets an entry in any case.
-    async fn store(&mut self, write: &Submission, sent: Option<u64>) -> Result<Decision, Error> {
+    /// Adds the entry of an eventual write, together with its answer for retries.
+    async fn acknowledge(&mut self, mut write: Submission) -> Result<Decision, Error> {
+        let Turn { serving, outbox, .. } = *self;
+        let cluster = &*serving.cluster;
+        let store = &**cluster.strong.store();
+        let attempt = write.request.attempt.take();
+        let noted = attempt.map(|id| outbox.rows.attempt(store, &id)).transpose();
+        if let Some(Attempt::Answered(outcome)) = noted.map_err(|error| error.at(cluster.config.me))?.flatten() {
+            return Ok(Decision::Acknowledged(outcome));
+        }
+
+        let copy = cluster.copy(&outbox.rows.name);
+        let whole = OptionFuture::from(copy.as_ref().map(|copy| copy.whole())).await.transpose()?;
+        let now_ms = cluster.clock.latest_ms();
+        let ran = immediate::run(&Overlaid::open(cluster, outbox, store, write.id)?, &write.request.op, now_ms);
+        let (intent, outcome) = ran.map_err(|fault| error_of(cluster, fault))?;
+        drop(whole);
+        let outcome = Box::new(outcome);
+        if intent.changes.is_empty() {
+            return Ok(Decision::Acknowledged(outcome));
+        }
+
+        let mut batch = Batch::new();
+        if let Some(id) = attempt {
+            outbox.rows.note_attempt(&mut batch, &id, now_ms, &Attempt::Answered(outcome.clone()));
+        }
+        Ok(match self.store(&Submission { intent, ..write }, None, batch).await? {
+            Decision::Stored(_) => Decision::Acknowledged(outcome),
+            other => other,
+        })
+    }
+
+    /// Adds the entry of a write to a batch, and writes that. A write that was `sent` under a number may have run, so it gets
+    /// an entry in any case.
+    async fn store(&mut self, write: &Submission, sent: Option<u64>, mut batch: Batch) -> Result<Decision, Error> {
         let Turn { serving, outbox, .. } = *self;
         let cluster = &*serving.cluster;
         let store = &**cluster.strong.store();
@@ -276,7 +356,6 @@ impl Turn<'_> {
         let draft = Draft { serving, outbox, write, number, has_terms, may_have_run };
         let (mut entry, effects) = if sent.is_some() { draft.of_sent().await } else { draft.checked().await? };
 
-        let mut batch = Batch::new();
         if has_terms {
             entry.certificate =
                 outbox.rows.note_certificates(store, &mut batch, &write.certificates).map_err(unknown)?;

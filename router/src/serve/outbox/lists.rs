@@ -7,9 +7,10 @@ use std::{cell::RefCell, iter, sync::Arc};
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, Answer, BatchResult, Cursor, DataRequest, Entry, EpochId, Error, KeyRange, KeyScan, Listed,
-    Meta, Mode, NamespaceId, Op, Outcome, Record, ScanLimit, Stamp,
+    Meta, Mode, NamespaceId, Op, Outcome, Record, Resource, ScanLimit, Stamp,
     deferred::Mark,
-    next_key,
+    limits, next_key,
+    portion::PAGE_BYTES,
     row::{self, Part, Slot, Writer},
 };
 use duet_store::View;
@@ -87,6 +88,10 @@ fn list(rows: &Overlaid<'_>, op: &Op) -> Result<Outcome, Fault> {
         Op::Batch { actions } => {
             let read = |action: &Action| match action {
                 Action::Typed(action) => duet_typed::read(rows, action),
+                Action::Read { range, limit, keys_only } => {
+                    let (found, more) = rows.plain_values(range, *limit)?;
+                    Ok(ActionResult::read(found, more, *keys_only))
+                }
                 _ => Err(cannot_show()),
             };
             let results = actions.iter().map(read).try_collect()?;
@@ -144,6 +149,29 @@ impl<'a> Overlaid<'a> {
         let mark = Stored::new(store, id.namespace).get(&key).map_err(|fault| error_of(cluster, fault))?;
         let mark = Mark::of(mark.as_ref().and_then(Record::live))?.number;
         Ok(Overlaid::at(outbox, store, id, mark, cluster.clock.passed_ms()))
+    }
+
+    /// Returns the first plain values of a range, and whether it has more. With a limit of 0, it must not have more.
+    pub(super) fn plain_values(&self, range: &KeyRange, limit: u32) -> Result<(Vec<(Bytes, Record)>, bool), Fault> {
+        let most = if limit == 0 { limits::SCAN_ENTRIES } else { limit.min(limits::SCAN_ENTRIES) } as usize;
+        let room = if limit == 0 { limits::TXN_BYTES } else { PAGE_BYTES.get() };
+        let mut found = Vec::new();
+        let mut size = 0;
+        for part in row::plain_parts(range) {
+            for row in self.range(&part)? {
+                let (key, record) = row?;
+                let Some(value) = record.live() else { continue };
+                size += key.len() + value.len();
+                if found.len() == most || size > room && !found.is_empty() {
+                    let fitting = found.len() as u64;
+                    let too_many =
+                        Error::TooLarge { what: Resource::TransactionOps, size: fitting + 1, limit: fitting };
+                    return if limit == 0 { Err(too_many.into()) } else { Ok((found, true)) };
+                }
+                found.push((key, record));
+            }
+        }
+        Ok((found, false))
     }
 
     fn at(outbox: &'a Outbox, store: &'a dyn View, id: EpochId, mark: u64, now_ms: Option<u64>) -> Self {

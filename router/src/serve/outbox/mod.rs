@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `intake` | receives the writes that may be deferred |
 //! | `fresh` | runs them at once while the outbox is empty |
+//! | `immediate` | answers the eventual writes of a site by what it shows |
 //! | `draft` | turns a write into an entry, with what the node has seen |
 //! | `overlay`, `lists`, `watches` | the values of the replica, with the waiting writes on top |
 //! | `tickets` | lists the entries, tells their fates, and dismisses them |
@@ -12,12 +13,14 @@
 
 mod draft;
 mod fresh;
+mod immediate;
 mod intake;
 mod lists;
 mod lives;
 mod overlay;
 mod replay;
 mod rows;
+mod series;
 mod tickets;
 mod ttls;
 mod watches;
@@ -25,9 +28,10 @@ mod watches;
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use duet_proto::{
-    Error, Level, Mode, NamespaceId, NamespaceName, NodeId, Problem, ProblemKind,
-    deferred::{MarkId, OutboxStatus},
+    Error, Level, Mode, NamespaceId, NamespaceName, NodeId, Problem, ProblemKind, WriteId,
+    deferred::{Mark, MarkId, OutboxStatus},
     readable::{counted, span},
+    sites::Series,
 };
 use duet_store::{Batch, StoreError};
 use futures::future::join_all;
@@ -42,9 +46,10 @@ use self::{
     rows::{Rows, Totals},
 };
 pub(crate) use self::{
-    intake::write,
-    overlay::read,
+    intake::{acknowledge, write},
+    overlay::{error_of, read},
     replay::run,
+    rows::Attempt,
     tickets::{answer, read_all},
 };
 use super::Serving;
@@ -60,6 +65,8 @@ use crate::{
 
 /// A replay that has decided no write for this long is a problem.
 const STALLED: Duration = Duration::from_secs(15);
+/// The series whose marks a site asks for at a time. They are replayed one after the other.
+const OPEN_SERIES: usize = 16;
 /// The time that nodes nearby get to tell whether their outbox is empty.
 const PATIENCE: Duration = Duration::from_millis(1500);
 
@@ -106,6 +113,11 @@ struct Progress {
     is_draining: bool,
     /// Whether the waiting entries have terms. All of them share one mark, so only an empty outbox can change that.
     has_terms: bool,
+    /// At a site, the series of new writes, once this start has one.
+    series: Option<Series>,
+    /// The first series of this process, and the highest number that it has sent.
+    first_series: Option<Series>,
+    sent: u64,
 }
 
 impl Outboxes {
@@ -117,7 +129,7 @@ impl Outboxes {
             totals.last = totals.last.max(outbox.rows.reserved(store)?);
             let first = outbox.rows.waiting(store, totals.first)?.next();
             let has_terms = first.is_some_and(|first| first.is_ok_and(|first| first.terms.is_some()));
-            outbox.progress.send_replace(Progress { totals, synced: totals.last, is_draining: false, has_terms });
+            outbox.progress.send_replace(Progress { totals, synced: totals.last, has_terms, ..Progress::default() });
         }
         Ok(())
     }
@@ -190,7 +202,7 @@ impl Outbox {
 
 /// Returns whether this node defers the writes of a namespace when it has no quorum.
 pub(crate) fn accepts(cluster: &Cluster, view: &View, record: &NamespaceRecord) -> bool {
-    view.settings_of(record.id).deferred
+    (view.settings_of(record.id).deferred || cluster.copy_by_id(record.id).is_some())
         && record.mode == Mode::Strong
         && !matches!(record.state, NamespaceState::Deleting { .. })
         && engines::serves(cluster, record)
@@ -220,6 +232,50 @@ pub(crate) fn statuses(serving: &Serving) -> Vec<OutboxStatus> {
     all.into_iter().map(status).collect()
 }
 
+/// Returns the last number of a site's outbox, and the series whose marks say which writes its copy contains.
+pub(crate) fn open_series(serving: &Serving, name: &NamespaceName) -> Result<(u64, Vec<Series>), StoreError> {
+    let Some(outbox) = serving.outboxes.get(name) else { return Ok((0, Vec::new())) };
+    let Progress { totals, series, .. } = *outbox.progress.borrow();
+    let store = &**serving.cluster.strong.store();
+
+    let mut open = Vec::new();
+    let mut from = totals.first;
+    while open.len() < OPEN_SERIES
+        && let Some(entry) = outbox.rows.waiting(store, from)?.next().transpose()?
+    {
+        open.push(Series::of(entry.number));
+        from = Series(Series::of(entry.number).0 + 1).base();
+    }
+    // A fresh write has no entry yet, but may get one.
+    open.extend(series.map(|_| Series::of(totals.last)).filter(|present| open.last() != Some(present)));
+    Ok((totals.last, open))
+}
+
+/// Returns the record with which the copy of a site says up to which number it contains the writes of the outbox.
+pub(crate) fn mark_of_copy(cluster: &Cluster, namespace: NamespaceId, number: u64) -> (bytes::Bytes, bytes::Bytes) {
+    (Mark::key(mark_id(cluster, namespace, true), cluster.config.me), Mark { number, ..Mark::default() }.value())
+}
+
+/// Returns what a site has noted of a client's write.
+pub(crate) fn attempt(serving: &Serving, name: &NamespaceName, id: &WriteId) -> Result<Option<Attempt>, StoreError> {
+    serving.outboxes.open(name).rows.attempt(&**serving.cluster.strong.store(), id)
+}
+
+/// Notes the number under which a site sends a client's write to its centre. The note is durable once the future is complete.
+pub(crate) fn note_attempt(
+    serving: &Serving,
+    name: &NamespaceName,
+    id: &WriteId,
+    attempt: &Attempt,
+) -> Result<impl Future<Output = Result<(), StoreError>> + use<>, StoreError> {
+    let cluster = &*serving.cluster;
+    let outbox = serving.outboxes.open(name);
+    let mut batch = Batch::new();
+    outbox.rows.note_attempt(&mut batch, id, cluster.clock.latest_ms(), attempt);
+    cluster.strong.store().write(batch)?;
+    Ok(outbox.sync(cluster))
+}
+
 /// Returns the replays that make no progress although the node has a link.
 pub(crate) fn problems(serving: &Serving) -> Vec<Problem> {
     let problem = |outbox: &Arc<Outbox>| {
@@ -247,6 +303,9 @@ fn mark_id(cluster: &Cluster, namespace: NamespaceId, has_terms: bool) -> MarkId
 
 /// Returns whether the node knows that it reaches no other member of a namespace, and needs one.
 fn is_cut_off(cluster: &Cluster, record: &NamespaceRecord) -> bool {
+    if let Some(copy) = cluster.copy_by_id(record.id) {
+        return !copy.uplink.is_up();
+    }
     let away = monitor::away(cluster, &cluster.view());
     let is_reached = |member| member != cluster.config.me && !away.contains(&member);
     2 * record.members.iter().filter(|member| away.contains(member)).count() > record.members.len()

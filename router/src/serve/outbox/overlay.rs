@@ -159,7 +159,7 @@ pub(super) fn has_ended(deadline_ms: Option<u64>, now_ms: Option<u64>) -> bool {
     deadline_ms.zip(now_ms).is_some_and(|(end, now)| end <= now)
 }
 
-pub(super) fn error_of(cluster: &Cluster, fault: Fault) -> Error {
+pub(crate) fn error_of(cluster: &Cluster, fault: Fault) -> Error {
     match fault {
         Fault::Refused(error) => error,
         fault => StoreError::from(fault).at(cluster.config.me),

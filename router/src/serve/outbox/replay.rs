@@ -14,15 +14,16 @@ use std::{
 };
 
 use duet_proto::{
-    DataRequest, EpochId, Error, Mode, NamespaceId, Outcome, Recorded, Who,
+    DataRequest, Error, Mode, NamespaceId, NodeId, Outcome, Recorded, Who,
     deferred::{Era, Failed, Handling, Mark, MarkId, Refusal, Replay, ReplayedWrite},
     enrolment::{EnrolledKey, Fingerprint, KeyOwner, server_of_admin},
     planted_bug,
     portion::Portion,
+    sites::Series,
 };
 use duet_store::{Batch, ReadError, StoreError, read_record};
 use futures::{StreamExt, future::join, stream::FuturesUnordered};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{
     Outbox, intake, is_cut_off, mark_id,
@@ -34,17 +35,20 @@ use crate::{
     catalog::{NamespaceRecord, NamespaceState, View},
     cluster::{
         Cluster,
+        copies::SiteCopy,
         engines::{self, has_current_replica},
     },
     serve::Serving,
 };
 
 /// The entries in one replay, and their size. Other writes of the namespace wait while it is applied.
-pub(super) const REPLAYED: Portion = Portion::new("deferred writes", 1024, 2);
+pub(super) const REPLAYED: Portion = Portion::new("deferred writes", duet_proto::limits::REPLAYED_WRITES, 2);
 pub(super) const REPLAYED_BYTES: u64 = 1 << 20;
 /// The time for a replay among nodes nearby, and the addition for each byte.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(10);
+/// The addition for a site, whose centre may serve hundreds at once.
+const SITE_MARGIN: Duration = Duration::from_secs(12);
 /// The pause after a failure, and that while the replica catches up.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const REPLICA_PAUSE: Duration = Duration::from_millis(20);
@@ -159,6 +163,8 @@ struct Place {
     present: NamespaceId,
     era: Era,
     mark: MarkId,
+    /// The id in the requests. For a site, it is that of the namespace at the centre.
+    addressed: NamespaceId,
 }
 
 /// Sends a replay of some size to a member.
@@ -167,7 +173,11 @@ pub(super) async fn forward(cluster: &Cluster, request: DataRequest, bytes: u64)
     let sensors = cluster.monitor.sensors.get().ok_or_else(starting)?;
     let timeout =
         TIMEOUT + 2 * cluster.catalog.margin() + TIMEOUT_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
-    Ok(sensors.forward(request, timeout).await?.outcome)
+    let answer = match cluster.copy(&request.namespace) {
+        Some(copy) => copy.send(request, timeout + SITE_MARGIN).await,
+        None => sensors.forward(request, timeout).await,
+    };
+    Ok(answer?.outcome)
 }
 
 impl Drain<'_> {
@@ -186,33 +196,66 @@ impl Drain<'_> {
             return Err(StoreError::corrupt("an outbox lacks its entries").at(cluster.config.me));
         };
         let id = first.id();
-        let Some(record) = self.record() else { return self.refuse_all(id, Refusal::Replaced).await };
+        let Some(record) = self.record() else {
+            return self.refuse_all(|entry| entry.id() == id, Refusal::Replaced).await;
+        };
         if (record.id, record.epoch) < (id.namespace, id.epoch) {
             return Err(engines::changing(&self.outbox.rows.name, "this node is reading the catalog"));
         }
 
-        let mark = mark_id(cluster, id.namespace, first.terms.is_some());
-        let place = Place { origin: id.namespace, present: record.id, era: record.era(), mark };
+        let copy = cluster.copy(&self.outbox.rows.name);
+        let own = mark_id(cluster, id.namespace, first.terms.is_some());
+        let series = Series::of(first.number);
+        let (mark, addressed) = match &copy {
+            Some(copy) => (MarkId::of_series(NodeId(0), series), copy.origin()?),
+            None => (own, record.id),
+        };
+        let closed = match &copy {
+            _ if record.id != id.namespace => Some(Refusal::Replaced),
+            _ if record.epoch != id.epoch || record.mode != Mode::Strong => Some(Refusal::Switched),
+            copy => copy.as_ref().and_then(|copy| copy.refusal_of(first.number)),
+        };
+        // The entries that share the mark and the fate of the first one.
+        let is_alike = |entry: &Entry| {
+            let is_alike = |copy: &Arc<SiteCopy>| {
+                Series::of(entry.number) == series && copy.refusal_of(entry.number) == copy.refusal_of(first.number)
+            };
+            entry.id() == id && copy.as_ref().is_none_or(is_alike)
+        };
+
+        let place = Place { origin: id.namespace, present: record.id, era: record.era(), mark, addressed };
         let Some(KnownMark { number: mark, .. }) = self.known.filter(|known| known.place == place) else {
             self.check_links(&record)?;
-            return self.send(place, 0, Vec::new(), 0).await;
+            return match self.send(place, 0, Vec::new(), 0).await {
+                Err(Error::NamespaceNotFound { .. }) if copy.is_some() && closed.is_some() => {
+                    self.refuse_all(is_alike, Refusal::Replaced).await
+                }
+                sent => sent,
+            };
         };
-        let is_open = record.id == id.namespace && record.epoch == id.epoch && record.mode == Mode::Strong;
-        let deletable = if is_open { mark.min(self.mark_of_replica(&record, place.mark)?) } else { mark };
+        let deletable = if closed.is_none() { mark.min(self.mark_of_replica(&record, own)?) } else { mark };
         if first.number <= deletable {
-            let ran = self.waiting(0, REPLAYED.get(), |entry| entry.id() == id && entry.number <= deletable)?;
+            let ran = self.waiting(0, REPLAYED.get(), |entry| is_alike(entry) && entry.number <= deletable)?;
             return self.settle(ran.into_iter().map(|entry| (entry, None)).collect()).await;
         }
-        if !is_open {
-            return self
-                .refuse_all(id, if record.id == id.namespace { Refusal::Switched } else { Refusal::Replaced })
-                .await;
+        if let Some(refusal) = closed {
+            return self.refuse_all(is_alike, refusal).await;
         }
 
         let synced = self.outbox.progress.borrow().synced;
-        let entries = self.waiting(mark + 1, self.most, |entry| entry.id() == id && entry.number <= synced)?;
+        let entries = self.waiting(mark + 1, self.most, |entry| is_alike(entry) && entry.number <= synced)?;
         if entries.is_empty() {
-            sleep(REPLICA_PAUSE).await;
+            match &copy {
+                Some(copy) if first.number <= mark => {
+                    let _ = timeout(TIMEOUT, copy.refresh()).await;
+                    // A recovery may have undone these writes, or their member is gone. Then they must run again.
+                    if self.mark_of_replica(&record, own)? < first.number {
+                        self.known = None;
+                        sleep(RETRY_PAUSE).await;
+                    }
+                }
+                _ => sleep(REPLICA_PAUSE).await,
+            }
             return self.check_links(&record);
         }
         if !self.knows_rules {
@@ -242,9 +285,7 @@ impl Drain<'_> {
     /// Spares a node that is cut off the attempts to connect.
     fn check_links(&self, record: &NamespaceRecord) -> Result<(), Error> {
         match is_cut_off(self.cluster, record) {
-            true => {
-                Err(Error::Unavailable { node: self.cluster.config.me, why: "it reaches no other member".into() })
-            }
+            true => Err(Error::Unavailable { node: self.cluster.config.me, why: "it is cut off".into() }),
             false => Ok(()),
         }
     }
@@ -377,8 +418,9 @@ impl Drain<'_> {
         let cluster = self.cluster;
         let me = cluster.config.me;
         let name = &self.outbox.rows.name;
+        let sent = self.outbox.note_sent(writes.last().map_or(0, |write| write.number));
         let replay = Replay { node: me, mark: place.mark, era: place.era, after, writes };
-        let request = replay.into_request(name.clone(), place.present);
+        let request = replay.into_request(name.clone(), place.addressed);
 
         let Outcome::Value(found) = forward(cluster, request, bytes).await? else {
             return Err(Error::Internal { node: me, why: "a replay has another answer".into() });
@@ -389,6 +431,16 @@ impl Drain<'_> {
         }
 
         let mark = Mark::of(found.as_ref().map(|(_, value)| value))?;
+        if self.outbox.leave_series_behind(cluster, mark.number, sent).await {
+            // These entries may be older than the image, and have run, or newer, and only share their numbers.
+            let unsure =
+                self.waiting(sent + 1, usize::MAX, |entry| (sent + 1..=mark.number).contains(&entry.number))?;
+            if !unsure.is_empty() {
+                return self
+                    .refuse(unsure.into_iter().map(|entry| (entry, Some(Refusal::MayHaveRun))).collect())
+                    .await;
+            }
+        }
         let causes = BTreeMap::from_iter(mark.causes);
         let mut refused = Vec::new();
         for (number, refusal) in mark.refused {
@@ -399,6 +451,18 @@ impl Drain<'_> {
             );
         }
         planted_bug!(cluster, RefusalsForgotten, refused.clear());
+        // Readers at a site would lose the other part of such a write until the copy has it, perhaps for a whole outage.
+        let last_other =
+            refused.iter().filter(|(entry, _)| entry.cause.otherwise_ran).map(|(entry, _)| entry.number).max();
+        if let Some((copy, last)) = cluster.copy(name).zip(last_other)
+            && copy.refusal_of(last).is_none()
+            && copy.held()?.mark < last
+        {
+            let _ = timeout(TIMEOUT, copy.refresh()).await;
+            if copy.held()?.mark < last {
+                return Err(engines::changing(name, "this site is updating its copy"));
+            }
+        }
         if !refused.is_empty() {
             // After a crash, the mark still has these refusals, so their copies are sent again.
             self.refuse(refused).await?;
@@ -411,8 +475,8 @@ impl Drain<'_> {
     }
 
     /// Refuses the next entries of an epoch that has ended.
-    async fn refuse_all(&self, id: EpochId, refusal: Refusal) -> Result<(), Error> {
-        let entries = self.waiting(0, REPLAYED.get(), |entry| entry.id() == id)?;
+    async fn refuse_all(&self, has_ended: impl Fn(&Entry) -> bool, refusal: Refusal) -> Result<(), Error> {
+        let entries = self.waiting(0, REPLAYED.get(), has_ended)?;
         self.refuse(entries.into_iter().map(|entry| (entry, Some(refusal))).collect()).await
     }
 

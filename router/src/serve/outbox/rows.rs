@@ -5,6 +5,7 @@
 //!   outbox/ e · name · number                               an entry
 //!   outbox/ a · name · session · sequence                   the number of the entry with this attempt
 //!   outbox/ p · name · session · sequence                   a note: this attempt may be in the log
+//!   outbox/ m · name · session · sequence                   at a site, a note: what has become of this attempt
 //!   outbox/ k · name · id · epoch · target · number         the effect of the waiting entries on a key or an element
 //!   outbox/ r · name                                        the last number that a fresh write may have
 //!   outbox/ i · name · number                               the last ticket of the series that begins with this one
@@ -33,6 +34,7 @@ const TOTALS: u8 = b't';
 const ENTRY: u8 = b'e';
 const ATTEMPT: u8 = b'a';
 const PROPOSED: u8 = b'p';
+const NOTED: u8 = b'm';
 const EFFECT: u8 = b'k';
 const RESERVED: u8 = b'r';
 const ISSUED: u8 = b'i';
@@ -152,6 +154,15 @@ impl Departure {
     }
 }
 
+/// What a site has done with a client's write. No log of the site knows that, so it keeps these notes for retries.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Attempt {
+    /// It travels to the centre as a write that was first sent in this epoch, after this entry of the log.
+    Numbered(Epoch, u64),
+    /// It was acknowledged as an eventual write.
+    Answered(Box<duet_proto::Outcome>),
+}
+
 /// The targets of one write, with the size of its row.
 pub(super) struct WriteTargets {
     pub(super) number: u64,
@@ -194,11 +205,14 @@ pub(super) fn all_totals(store: &dyn View) -> Result<Vec<(NamespaceName, Totals)
 
 /// Deletes the notes of attempts that were made before a time.
 pub(super) fn forget_proposals(store: &dyn View, before_ms: u64, batch: &mut Batch) -> Result<(), StoreError> {
-    let (from, to) = layout::prefix_range(prefix(PROPOSED));
-    for row in store.scan(Family::Node, &from, Some(&to))? {
-        let (key, value) = row?;
-        if !decode::<u64>(&key, &value).is_ok_and(|noted_ms| noted_ms >= before_ms) {
-            batch.delete(Family::Node, key);
+    for (from, to) in [PROPOSED, NOTED].map(|kind| layout::prefix_range(prefix(kind))) {
+        for row in store.scan(Family::Node, &from, Some(&to))? {
+            let (key, value) = row?;
+            let noted_ms =
+                layout::unguard(&key, &value).ok().and_then(|note| postcard::from_bytes::<u64>(&note).ok());
+            if noted_ms.is_none_or(|noted_ms| noted_ms < before_ms) {
+                batch.delete(Family::Node, key);
+            }
         }
     }
     Ok(())
@@ -361,6 +375,14 @@ impl Rows {
 
     pub(super) fn was_proposed(&self, store: &dyn View, attempt: &WriteId) -> Result<bool, StoreError> {
         Ok(store.get(Family::Node, &self.attempt_key(PROPOSED, attempt))?.is_some())
+    }
+
+    pub(super) fn note_attempt(&self, batch: &mut Batch, id: &WriteId, now_ms: u64, attempt: &Attempt) {
+        put(batch, self.attempt_key(NOTED, id), &(now_ms, attempt));
+    }
+
+    pub(super) fn attempt(&self, store: &dyn View, id: &WriteId) -> Result<Option<Attempt>, StoreError> {
+        Ok(get::<(u64, Attempt)>(store, &self.attempt_key(NOTED, id))?.map(|(_, attempt)| attempt))
     }
 
     // Certificates.

@@ -110,12 +110,30 @@ pub(super) async fn send_copies(
     }
     let encode = |write| frame::encode(&DetailedPage::from(OutboxPage::of(vec![write])));
     let copies = Vec::from_iter(copies.into_iter().map(|(number, write)| (number, write.map(encode))));
-    let bytes = copies.iter().flat_map(|(_, copy)| copy).map(|copy| copy.len() as u64).sum();
-    let write = |(number, copy)| ReplayedWrite { number, handling: Handling::Copy(copy), ..ReplayedWrite::default() };
-    let writes = copies.into_iter().map(write).collect();
+    let copy = cluster.copy(name);
+    let id = copy.as_ref().map_or(Ok(record.id), |copy| copy.origin())?;
 
-    let replay = Replay { node, mark: mark_id(cluster, record.id, true), era: record.era(), after: 0, writes };
-    replay::forward(cluster, replay.into_request(name.clone(), record.id), bytes).await.map(drop)
+    // A site whose disk has gone back learns the refusals of many replays at once.
+    let mut copies = copies.into_iter().peekable();
+    while copies.peek().is_some() {
+        let mut writes = Vec::new();
+        let mut bytes = 0;
+        while writes.len() < replay::REPLAYED.get()
+            && bytes < replay::REPLAYED_BYTES
+            && let Some((number, copy)) = copies.next()
+        {
+            bytes += copy.as_ref().map_or(0, |copy| copy.len() as u64);
+            writes.push(ReplayedWrite { number, handling: Handling::Copy(copy), ..ReplayedWrite::default() });
+        }
+
+        let replay = Replay { node, mark: mark_id(cluster, record.id, true), era: record.era(), after: 0, writes };
+        match replay::forward(cluster, replay.into_request(name.clone(), id), bytes).await {
+            // A site keeps its refusals also if it has lost the namespace.
+            Err(Error::Denied(_) | Error::NamespaceNotFound { .. }) if copy.is_some() => break,
+            sent => sent.map(drop)?,
+        }
+    }
+    Ok(())
 }
 
 /// Returns the highest number among a node's copied refusals, or 0. A restore may have brought those of another cluster.
@@ -262,7 +280,7 @@ fn copies(records: duet_typed::RowIter<'_>) -> impl Iterator<Item = Listed> {
         Ok((value.len() as u64, write.ok_or_else(|| StoreError::corrupt("the copy of a refusal cannot be read"))?))
     };
     records.filter_map(move |found| match found {
-        Ok((_, record)) => record.live().map(decode),
+        Ok((_, record)) => record.live().filter(|copy| !crate::serve::sites::is_stub(copy)).map(decode),
         Err(fault) => Some(Err(fault.into())),
     })
 }

@@ -39,7 +39,7 @@ impl Run<'_> {
             for update in updates {
                 match revision {
                     _ if !row::is_reserved(&update.key) => events.push(self.plain(update, revision.unwrap_or(0))),
-                    _ if !self.wants_types() => {}
+                    _ if !self.wants_types() || row::is_renewal(&update.key) => {}
                     Some(revision) => events.push(typed(update, revision)),
                     None => drop(noted.insert(update.key, (place.epoch(), update.stamp))),
                 }

@@ -13,5 +13,6 @@ pub(crate) mod nats;
 pub(crate) mod plot;
 pub(crate) mod redis;
 pub(crate) mod scale;
+pub(crate) mod sites;
 pub(crate) mod switch;
 pub(crate) mod tenants;

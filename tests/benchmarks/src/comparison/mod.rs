@@ -17,7 +17,7 @@ mod idle;
 mod kubernetes;
 mod nats;
 mod redis;
-mod server;
+pub(crate) mod server;
 mod shares;
 mod sites;
 mod tenants;

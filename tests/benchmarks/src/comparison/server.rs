@@ -12,7 +12,7 @@ use duet_kit::PATIENCE;
 use tokio::time::sleep;
 
 /// A process that stops when this value is dropped.
-pub(super) struct Server {
+pub(crate) struct Server {
     name: String,
     child: Child,
     log: PathBuf,
@@ -20,7 +20,7 @@ pub(super) struct Server {
 
 impl Server {
     /// Starts the process and writes its output into a file.
-    pub(super) fn start(name: &str, package: &str, mut command: Command, log: PathBuf) -> Result<Server> {
+    pub(crate) fn start(name: &str, package: &str, mut command: Command, log: PathBuf) -> Result<Server> {
         let file = File::create(&log)?;
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
         // The arguments contain all settings, so remove those of the environment.
@@ -34,7 +34,7 @@ impl Server {
     }
 
     /// Waits until `ready` succeeds.
-    pub(super) async fn until<T>(&mut self, ready: impl AsyncFn() -> Result<T>) -> Result<T> {
+    pub(crate) async fn until<T>(&mut self, ready: impl AsyncFn() -> Result<T>) -> Result<T> {
         let deadline = Instant::now() + PATIENCE;
         loop {
             if let Some(status) = self.child.try_wait()? {
@@ -50,7 +50,7 @@ impl Server {
         }
     }
 
-    pub(super) fn process(&self) -> u32 {
+    pub(crate) fn process(&self) -> u32 {
         self.child.id()
     }
     fn said(&self) -> String {

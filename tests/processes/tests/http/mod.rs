@@ -142,7 +142,7 @@ fn output(command: &mut Command) -> Result<String> {
 }
 
 /// Returns Python with the package, the example and the tools for tests.
-fn python() -> Result<Command> {
+pub(crate) fn python() -> Result<Command> {
     output(Command::new(root().join("tools/languages")).arg("install"))?;
     let folders =
         [root().join("client/python/src"), root().join("client/python/examples"), tools()?.join("languages/python")];

@@ -7,6 +7,7 @@ mod growth;
 mod invitations;
 mod pasts;
 mod renewal;
+mod sites;
 
 use std::{
     env,

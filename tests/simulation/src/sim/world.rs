@@ -81,7 +81,7 @@ pub struct World {
     /// The machines with damaged records. Their replicas and nodes may stop.
     pub(super) damaged_disks: BTreeSet<u32>,
     pub(super) pauses: Pauses,
-    planted: Option<Bug>,
+    pub(super) planted: Option<Bug>,
     disks: Disks,
     etcd: EtcdServices,
     pub(super) http: HttpServices,
@@ -255,6 +255,11 @@ impl World {
         Calendar::new(move || Present::at(clock.now_ms()))
     }
 
+    /// Returns a right clock for a machine outside of the cluster.
+    pub(super) fn new_clock(&self) -> Arc<Clock> {
+        Clock::new(self.began, self.ahead_ms)
+    }
+
     /// Returns the dialer of enrolment on a host with a right clock.
     pub(super) fn dialer(&self, host: IpAddr) -> Dialer {
         Dialer { network: Arc::new(self.net.host(host)), seed: Some(1), calendar: self.calendar() }
@@ -323,6 +328,7 @@ impl World {
         let parallel = seed & 4 != 0;
         let pause = self.pauses.of(id);
         let parts = Parts {
+            site_tls: None,
             store: machine.disk.clone(),
             committer: Committer::start_task(machine.disk.clone(), sync).submitters_write(parallel),
             network: Arc::new(PausableHost { host: self.net.host(address(id).ip()), pause: pause.clone() }),
@@ -784,7 +790,11 @@ pub(super) fn address(node: u32) -> SocketAddr {
     SocketAddr::new(IpAddr::V4(Ipv4Addr::from([10, 0, 0, node as u8])), PORT)
 }
 
-fn tls(authority: &mut CertificateAuthority, cluster: &ClusterName, principal: Principal) -> Result<Tls, String> {
+pub(super) fn tls(
+    authority: &mut CertificateAuthority,
+    cluster: &ClusterName,
+    principal: Principal,
+) -> Result<Tls, String> {
     let identity = Identity { cluster: cluster.clone(), principal };
     let issued = authority.issue(&identity, Validity::days(3650), &[]).map_err(|e| e.to_string())?;
     Tls::from_pem(authority.cert().as_bytes(), issued.cert.as_bytes(), issued.key.as_bytes())

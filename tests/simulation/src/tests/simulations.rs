@@ -68,6 +68,11 @@ simulations! {
     deferred, first 1, all 12: |seed, bug| sim::run_deferred(seed, bug).map(Progress::of),
         [20 "replayed writes", 3 "refused writes", 50 "reads of deliveries"];
     till, first 1, all 8: |seed, bug| sim::run_till(seed, bug).map(Progress::of), [20 "tickets of a till", 3 "refused writes"];
+    chain, first 1, all 12: |seed, bug| sim::run_chain(seed, bug).map(Progress::of),
+        [5 "tickets of sites", 3 "sales with a link", 5 "carts of sites", 5 "states of sites"];
+    site_marks, first 2, all 4: |seed, bug| sim::run_site_marks(seed, bug).map(scripted), [];
+    site_disasters, first 1, all 4: |seed, bug| sim::run_site_disasters(seed, bug).map(scripted), [];
+    stolen_site, first 1, all 1: |seed, bug| sim::run_stolen_site(seed, bug).map(scripted), [];
     teams: |seed, bug| with(seed, [Feature::Rights, Feature::Quotas], bug), [];
     resumed_watches: |seed, bug| only(seed, Mode::Strong, [Feature::ResumedWatches, Feature::Switches], bug), [];
     reused_name: |seed, bug| only(seed, Mode::Strong, [Feature::ReusedName], bug), [];

@@ -1,0 +1,183 @@
+//! The eventual writes of a site. It answers them by what it shows, and its outbox brings their changes to the centre.
+//!
+//! An outbox has only changes of single keys and elements. So the delete of a range or of a whole value becomes deletes of
+//! those that the site shows, and a new TTL becomes a put.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use duet_proto::{
+    Action, ActionResult, Attributes, BatchResult, Body, Element, Entry, Error, Expiry, ItemScan, KeyRange, Lifetime,
+    Mode, Op, Outcome, Record, Resource, ScanLimit, Stamp, TypedAction, deferred::Intent, limits, number,
+    readable::quoted,
+};
+use duet_typed::{Fault, Rows};
+
+use super::{lists::Overlaid, overlay::WAITING};
+
+/// The keys and elements that one request deletes. Each also needs a condition within the limits of a transaction.
+const DELETED: usize = limits::TXN_OPS / 4;
+
+/// Returns the changes of a write, and its answer.
+pub(super) fn run(rows: &Overlaid<'_>, op: &Op, now_ms: u64) -> Result<(Intent, Outcome), Fault> {
+    if op.is_conditional() {
+        return Err(unsupported("conditions and transactions need a strong namespace"));
+    }
+    let mut run = Run { rows, now_ms, plain: BTreeMap::new(), elements: BTreeMap::new(), changes: Vec::new() };
+    let results = op.as_batch().iter().map(|action| run.action(action)).collect::<Result<_, _>>()?;
+
+    let intent = match run.changes.is_empty() {
+        true => Intent::default(),
+        false => Intent::of(&Op::Batch { actions: run.changes })?,
+    };
+    // The centre gives the version.
+    let stamp = Stamp::default();
+    let batch = BatchResult { stamp, revision: 0, compacted: 0, results };
+    Ok((intent, if matches!(op, Op::Batch { .. }) { Outcome::Batch(batch) } else { Outcome::Written(stamp) }))
+}
+
+struct Run<'a> {
+    rows: &'a Overlaid<'a>,
+    now_ms: u64,
+    /// The values that earlier actions have changed.
+    plain: BTreeMap<Bytes, Option<Record>>,
+    elements: BTreeMap<Element, Option<Bytes>>,
+    changes: Vec<Action>,
+}
+
+impl Run<'_> {
+    fn action(&mut self, action: &Action) -> Result<ActionResult, Fault> {
+        match action {
+            Action::Read { range, keys_only, .. } if let Some(key) = range.only_key() => {
+                let found = self.value(key)?.map(|record| (key.clone(), record));
+                Ok(ActionResult::read(found.into_iter().collect(), false, *keys_only))
+            }
+            Action::Put { key, value, lifetime } => self.put(key, value.clone(), *lifetime),
+            Action::Update { key, value: None, lifetime: Some(lifetime) } => {
+                let value = self.value(key)?.and_then(|record| record.live().cloned());
+                self.put(key, value.ok_or(Error::CompareFailed { found: None })?, *lifetime)
+            }
+            Action::Delete { range, limit } => self.delete(range, *limit, true),
+            Action::Typed(TypedAction::Clear { key }) => self.delete(&KeyRange::key(key.clone()), 1, false),
+            Action::Typed(action) => self.typed(action),
+            _ => Err(unsupported("a batch that writes can read only single keys and elements")),
+        }
+    }
+
+    fn value(&self, key: &Bytes) -> Result<Option<Record>, Fault> {
+        let shown = || self.rows.get(key).map(|found| found.filter(|record| record.live().is_some()));
+        let found = self.plain.get(key).cloned().map_or_else(shown, Ok)?;
+        Ok(found.map(|record| Record { stamp: version(record.stamp), ..record }))
+    }
+
+    fn put(&mut self, key: &Bytes, value: Bytes, lifetime: Lifetime) -> Result<ActionResult, Fault> {
+        if let Some((element, _)) =
+            self.elements.iter().find(|(element, value)| element.key == *key && value.is_some())
+        {
+            return Err(Error::wrong_type(key, Some(element.kind)).into());
+        }
+        let expiry = if let Lifetime::Millis(ms) = lifetime { Some(Expiry::At(self.now_ms + ms)) } else { None };
+        let body = Body::new(value.clone(), Attributes { expiry, revisions: None });
+        self.plain.insert(key.clone(), Some(Record { stamp: Stamp::default(), body }));
+        self.changes.push(Action::Put { key: key.clone(), value, lifetime });
+        Ok(ActionResult::Put)
+    }
+
+    fn delete(&mut self, range: &KeyRange, limit: u32, with_plain: bool) -> Result<ActionResult, Fault> {
+        let is_part = limit > 0 && range.only_key().is_none();
+        let most = if is_part { DELETED.min(limit as usize) } else { DELETED } as u32;
+        let (plain, more_plain) = if with_plain { self.rows.plain_values(range, most)? } else { (Vec::new(), false) };
+        let scan =
+            ItemScan { limit: ScanLimit { entries: most, ..ScanLimit::default() }, ..ItemScan::new(range.clone()) };
+        let typed = duet_typed::page(self.rows, &scan)?;
+        let more = more_plain || typed.next.is_some();
+        if more && limit == 0 {
+            return Err(Error::TooLarge {
+                what: Resource::TransactionOps,
+                size: u64::from(most) + 1,
+                limit: most.into(),
+            }
+            .into());
+        }
+
+        let mut keys = BTreeSet::from_iter(plain.into_iter().map(|(key, _)| key));
+        keys.extend(self.plain.keys().filter(|key| with_plain && range.contains(key)).cloned());
+        keys.retain(|key| self.plain.get(key).is_none_or(Option::is_some));
+        let mut elements = BTreeSet::from_iter(typed.items.into_iter().map(|item| item.element));
+        elements.extend(self.elements.keys().filter(|element| range.contains(&element.key)).cloned());
+        elements.retain(|element| self.elements.get(element).is_none_or(Option::is_some));
+        let count = BTreeSet::from_iter(keys.iter().chain(elements.iter().map(|element| &element.key))).len() as u32;
+
+        // The centre may have an older put of the key that has not arrived here.
+        keys.extend(range.only_key().filter(|_| with_plain && elements.is_empty()).cloned());
+        for key in keys {
+            self.changes.push(Action::Delete { range: KeyRange::key(key.clone()), limit: 0 });
+            self.plain.insert(key, None);
+        }
+        for element in elements {
+            self.changes.push(Action::Typed(TypedAction::Remove(element.clone())));
+            self.elements.insert(element, None);
+        }
+        Ok(ActionResult::Deleted { keys: count, more })
+    }
+
+    fn typed(&mut self, action: &TypedAction) -> Result<ActionResult, Fault> {
+        let key = action.key();
+        if action.is_write() && !action.removes() && self.plain.get(key).is_some_and(Option::is_some) {
+            return Err(Error::wrong_type(key, None).into());
+        }
+        let (element, new, result) = match action {
+            TypedAction::Get(element) => return self.element(element),
+            TypedAction::Expire { .. } => {
+                self.changes.push(Action::Typed(action.clone()));
+                return Ok(ActionResult::Put);
+            }
+            TypedAction::Put(element, value) => (element, Some(value.clone()), ActionResult::Put),
+            TypedAction::Remove(element) => {
+                let keys = self.value_of(element)?.is_some().into();
+                (element, None, ActionResult::Deleted { keys, more: false })
+            }
+            TypedAction::Add(element, amount) | TypedAction::AddOnce { element, amount, .. } => {
+                let sum = self.value_of(element)?.map_or(Some(0), |value| number(&value));
+                let why = || format!("{} has no number to which {amount} can be added", quoted(key));
+                let sum = sum.ok_or_else(|| Error::InvalidRequest { why: why() })?.saturating_add((*amount).into());
+                let sum = Bytes::from(sum.to_string());
+                (element, Some(sum.clone()), found(element, Some(sum)))
+            }
+            _ => return Err(unsupported("a batch that writes can neither list nor restore elements")),
+        };
+        self.elements.insert(element.clone(), new);
+        self.changes.push(Action::Typed(action.clone()));
+        Ok(result)
+    }
+
+    fn element(&self, element: &Element) -> Result<ActionResult, Fault> {
+        if let Some(value) = self.elements.get(element) {
+            return Ok(found(element, value.clone()));
+        }
+        let mut result = duet_typed::read(self.rows, &TypedAction::Get(element.clone()))?;
+        if let ActionResult::Read { entries, .. } = &mut result {
+            entries.iter_mut().for_each(|entry| entry.stamp = version(entry.stamp));
+        }
+        Ok(result)
+    }
+
+    fn value_of(&self, element: &Element) -> Result<Option<Bytes>, Fault> {
+        let shown = || duet_typed::get(self.rows, element).map(|item| item.map(|item| item.value));
+        self.elements.get(element).cloned().map_or_else(shown, Ok)
+    }
+}
+
+fn found(element: &Element, value: Option<Bytes>) -> ActionResult {
+    let entry = value.map(|value| Entry { key: element.name.clone(), stamp: Stamp::default(), value });
+    ActionResult::Read { entries: entry.into_iter().collect(), attributes: Vec::new(), more: false, total: None }
+}
+
+/// A value that a waiting write has changed has no version yet.
+fn version(stamp: Stamp) -> Stamp {
+    if stamp == WAITING { Stamp::default() } else { stamp }
+}
+
+fn unsupported(why: &str) -> Fault {
+    Error::Unsupported { mode: Mode::Eventual, why: why.into() }.into()
+}

@@ -1,0 +1,75 @@
+//! The rows of a site.
+//!
+//! ```text
+//!   site/ g                      the grants, and the names of the copies
+//!   site/ s · name · place       an entry of a large stage, or its absence
+//!   site/ l · name               that stage is complete, and is being installed
+//! ```
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use duet_proto::{NamespaceId, NamespaceName, Stamp, escape, frame, row, sites::Grants};
+use duet_store::{Batch, Family, StoreError, View, layout};
+use duet_typed::{Rows, Stored};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::cluster::copies::Held;
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Saved {
+    pub(super) grants: Grants,
+    /// A name stands here before its namespace is created, and until it is deleted.
+    pub(super) copies: BTreeSet<NamespaceName>,
+    /// The addresses that the site has learned.
+    pub(super) nodes: Vec<String>,
+}
+
+pub(super) fn saved(store: &dyn View) -> Result<Saved, StoreError> {
+    Ok(get(store, &[layout::SITE, b"g"].concat())?.unwrap_or_default())
+}
+
+pub(super) fn save(batch: &mut Batch, saved: &Saved) {
+    put(batch, [layout::SITE, b"g"].concat().into(), saved);
+}
+
+pub(super) fn held(store: &dyn View, id: NamespaceId) -> Result<Option<Held>, StoreError> {
+    let record = Stored::new(store, id).get(&row::copy_state_key())?;
+    record.as_ref().and_then(|record| record.live()).map(|value| frame::decode(value).map_err(unreadable)).transpose()
+}
+
+/// Returns the description and the version of the state that is being installed.
+pub(super) fn loading(store: &dyn View, name: &NamespaceName) -> Result<Option<(Held, Stamp)>, StoreError> {
+    get(store, &loading_key(name))
+}
+
+pub(super) fn loading_key(name: &NamespaceName) -> Bytes {
+    prefix(b'l', name).into()
+}
+
+pub(super) fn stage_prefix(name: &NamespaceName) -> Vec<u8> {
+    prefix(b's', name)
+}
+
+pub(super) fn put(batch: &mut Batch, key: Bytes, value: &impl Serialize) {
+    let value = layout::guard(&key, &frame::encode(value));
+    batch.put(Family::Node, key, value);
+}
+
+pub(super) fn decode<T: DeserializeOwned>(key: &[u8], value: &Bytes) -> Result<T, StoreError> {
+    frame::decode(&layout::unguard(key, value)?).map_err(unreadable)
+}
+
+fn get<T: DeserializeOwned>(store: &dyn View, key: &[u8]) -> Result<Option<T>, StoreError> {
+    store.get(Family::Node, key)?.map(|value| decode(key, &value)).transpose()
+}
+
+fn prefix(kind: u8, name: &NamespaceName) -> Vec<u8> {
+    let mut key = [layout::SITE, &[kind]].concat();
+    escape(name.as_str().as_bytes(), &mut key);
+    key
+}
+
+fn unreadable(error: duet_proto::Error) -> StoreError {
+    StoreError::corrupt(format!("a row of the site cannot be read: {error}"))
+}
