@@ -26,7 +26,7 @@ const STATES = {
   silent: ["warning", "Silent"],
   cloned: ["bad", "Runs twice"],
 };
-const SITE_COLUMNS = [["Site"], ["State"], ["Last contact", "number"], ["Waiting", "number"], ["Refused", "number"], ["Version", "wide"]];
+const SITE_COLUMNS = [["Site"], ["State"], ["Last contact", "number wide"], ["Waiting", "number"], ["Refused", "number"], ["Version", "wide"]];
 const COPY_COLUMNS = [["Namespace"], ["Mode at the centre"], ["Confirmed", "number"]];
 
 export function sitesPage() {

@@ -158,7 +158,8 @@ fn the_outage_of_the_readme_runs_in_a_playground() -> Result<()> {
         anyhow::Ok(command)
     };
     ensure!(duet("playground cut 3")?.output()?.status.code() == Some(1), "no playground runs yet");
-    let mut playground = Playground(duet("playground --sites 1 --base-port 0 --json")?.stdout(Stdio::piped()).spawn()?);
+    let mut playground =
+        Playground(duet("playground --sites 1 --base-port 0 --json")?.stdout(Stdio::piped()).spawn()?);
     BufReader::new(playground.0.stdout.take().context("no output")?).read_line(&mut String::new())?;
     for command in ["context use playground", "upgrade --raise --timeout 20s"] {
         ensure!(duet(command)?.status()?.success(), "{command}");
@@ -179,8 +180,7 @@ fn the_outage_of_the_readme_runs_in_a_playground() -> Result<()> {
         until(command, || {
             let output = duet(command)?.env("DUET_TIMEOUT", "20s").output()?;
             let shown = String::from_utf8_lossy(&output.stdout);
-            let fits =
-                output.status.success() && expected.trim().split('…').all(|part| shown.contains(part));
+            let fits = output.status.success() && expected.trim().split('…').all(|part| shown.contains(part));
             ensure!(fits || only_reads, "{command}: {output:?}");
             Ok(fits)
         })?;

@@ -348,13 +348,16 @@ impl Playground {
         let deadline = Instant::now() + PATIENCE;
         for &node in nodes {
             while !answers_ready(self.listen(node)).await {
-                let exited = match self.running.get_mut(&node) {
-                    Some(child) => child.try_wait()?.map(describe),
-                    _ => Some("it is not running".into()),
-                };
-                let why = match exited {
-                    Some(why) => why,
-                    None if Instant::now() > deadline => format!("it does not answer after {} s", PATIENCE.as_secs()),
+                // This node may only be waiting for another one that has ended.
+                let exited = nodes.iter().find_map(|other| match self.running.get_mut(other) {
+                    Some(child) => Some((*other, describe(child.try_wait().ok()??))),
+                    None => Some((*other, "it is not running".into())),
+                });
+                let (node, why) = match exited {
+                    Some(exited) => exited,
+                    None if Instant::now() > deadline => {
+                        (node, format!("it does not answer after {} s", PATIENCE.as_secs()))
+                    }
                     None => {
                         sleep(Duration::from_millis(50)).await;
                         continue;

@@ -1,6 +1,10 @@
 //! Sites with real processes: their setup, their certificates, the tunnel, and a chain of shops behind NAT.
 
-use std::{collections::BTreeMap, fs, process::{Child, Stdio}};
+use std::{
+    collections::BTreeMap,
+    fs,
+    process::{Child, Stdio},
+};
 
 use anyhow::{Context, Result, ensure};
 use duet_kit::{Link, binary, installed, node_script, root, until};
