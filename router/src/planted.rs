@@ -174,6 +174,8 @@ pub enum Planted {
     SitesSkipGaps,
     /// Answers a site from any replica, even if that is behind the site's copy.
     SitesGoBack,
+    /// Lets a site forget the writes that its centre has decided.
+    SitesForgetBookedWrites,
     /// Shows each page of a comparison at once.
     SitesShowPages,
     /// Numbers the writes of a site on from those on its disk.

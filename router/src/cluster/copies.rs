@@ -94,6 +94,13 @@ pub(crate) struct Held {
     pub(crate) replaced_up_to: u64,
 }
 
+/// The part of a centre's life in which a namespace loses no write. A restore or a recovery ends it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct History {
+    pub(crate) namespace: NamespaceId,
+    generation: u32,
+}
+
 impl Copies {
     pub(crate) fn get(&self, name: &NamespaceName) -> Option<Arc<SiteCopy>> {
         self.0.lock().get(name).cloned()
@@ -142,6 +149,13 @@ impl SiteCopy {
     /// Returns the id that the namespace has at the centre.
     pub(crate) fn origin(&self) -> Result<NamespaceId, Error> {
         Ok(self.held()?.cursor.namespace)
+    }
+
+    /// Returns the history that the copy follows.
+    pub(crate) fn history(&self) -> Option<History> {
+        let known = self.known();
+        let CopyCursor { namespace, era, .. } = known.held.as_ref().filter(|_| known.granted.is_some())?.cursor;
+        Some(History { namespace, generation: era.generation })
     }
 
     /// Returns the reason why a write of the outbox must not be sent any more.

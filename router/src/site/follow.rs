@@ -173,6 +173,7 @@ impl Follower<'_> {
             stage.install(held, version).await?;
             copy.known().confirmed = Some(began);
             copy.note_installed(request);
+            outbox::check_history(&site.serving, &copy.name);
             return Ok(());
         }
     }

@@ -138,12 +138,12 @@ impl Link {
     /// # Errors
     /// If `nft` fails.
     pub fn count(&self, node: u8, other: u8) -> Result<()> {
-        self.nft(node, "add counter ip duet bytes")?;
+        self.nft(node, "add counter ip duet traffic")?;
         for (hook, field) in [("prerouting", "saddr"), ("postrouting", "daddr")] {
             self.nft(node, &format!("add chain ip duet {hook} {{ type filter hook {hook} priority 0; }}"))?;
             self.nft(
                 node,
-                &format!("add rule ip duet {hook} ip {field} {} counter name bytes", self.address(other)),
+                &format!("add rule ip duet {hook} ip {field} {} counter name traffic", self.address(other)),
             )?;
         }
         Ok(())
@@ -154,7 +154,7 @@ impl Link {
     /// # Errors
     /// If `nft` fails.
     pub fn counted(&self, node: u8) -> Result<u64> {
-        let arguments = ["netns", "exec", &self.namespace(node), "nft", "list", "counter", "ip", "duet", "bytes"];
+        let arguments = ["netns", "exec", &self.namespace(node), "nft", "list", "counter", "ip", "duet", "traffic"];
         let listed = String::from_utf8(Command::new("ip").args(arguments).output()?.stdout)?;
         listed.split_whitespace().rev().find_map(|word| word.parse().ok()).context("nft lists no counter")
     }

@@ -7,8 +7,8 @@
 use std::collections::VecDeque;
 
 use duet_proto::{
-    Answer, Class, DataRequest, Error, NodeId, Op, Outcome,
-    deferred::{Form, FreshResults, Handling, Intent, MarkId, Replay, ReplayedWrite},
+    ActionResult, Answer, Class, DataRequest, Error, NodeId, Op, Outcome,
+    deferred::{Form, FreshResults, Handling, Intent, MarkId, Refusal, Replay, ReplayedWrite},
     planted_bug,
     sites::Series,
 };
@@ -16,9 +16,11 @@ use duet_store::{Batch, StoreError};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
+    draft::Draft,
     intake::{Decision, Queued, Submission, Turn},
     is_cut_off, knows_terms, mark_id,
     replay::{REPLAYED, REPLAYED_BYTES},
+    rows::Entry,
 };
 use crate::serve::dispatch;
 
@@ -35,7 +37,11 @@ pub(super) async fn run(turn: &mut Turn<'_>, writes: &mut VecDeque<Queued>) -> V
         let record =
             cluster.view().by_id(id.namespace).map(|(_, record)| (record.era(), is_cut_off(cluster, record)));
         let Some((era, false)) = record else { break };
-        if outbox.totals().waiting > 0 || !knows_terms(cluster) || Instant::now() >= *until {
+        if outbox.totals().waiting > 0
+            || outbox.is_in_doubt(cluster)
+            || !knows_terms(cluster)
+            || Instant::now() >= *until
+        {
             break;
         }
         if era.epoch != id.epoch {
@@ -65,16 +71,24 @@ pub(super) async fn run(turn: &mut Turn<'_>, writes: &mut VecDeque<Queued>) -> V
         let until_ms = cluster.clock.now_ms()
             + until.saturating_duration_since(Instant::now()).as_millis() as u64
             + cluster.clock.drift_ms();
-        let replayed = (first..).zip(sent).map(|(number, write)| replayed(number, write, until_ms)).collect();
+        let replayed = (first..).zip(&sent).map(|(number, write)| replayed(number, write, until_ms)).collect();
         let mark =
             copy.as_ref().map_or(mark_id(cluster, id.namespace, true), |_| MarkId::of_series(NodeId(0), series));
+        let kept = copy.as_ref().map_or(Ok(0), |_| outbox.rows.last_kept(&**cluster.strong.store(), series));
+        let Ok(kept) = kept else { break };
+        turn.numbers.mark = turn.numbers.mark.max(kept);
         let replay = Replay { node: cluster.config.me, mark, era, after: turn.numbers.mark, writes: replayed };
         let name = outbox.rows.name.clone();
         outbox.note_sent(first + count as u64 - 1);
+        let mut entries = Vec::new();
         let run = async {
             let Some(copy) = &copy else {
                 return dispatch::call(serving, &replay.into_request(name, id.namespace), until).await;
             };
+            for (number, write) in (first..).zip(sent) {
+                let draft = Draft { serving, outbox, write, number, has_terms: true, may_have_run: false };
+                entries.push(draft.of_sent().await.0);
+            }
             let answer = copy.send(replay.into_request(name, copy.origin()?), until - Instant::now()).await?;
             // A write without an entry would vanish from the site's reads until its copy has it.
             if !cluster.has_planted(crate::Planted::SiteSalesVanish) {
@@ -86,9 +100,13 @@ pub(super) async fn run(turn: &mut Turn<'_>, writes: &mut VecDeque<Queued>) -> V
         match timeout_at(until, run).await {
             Ok(Ok(Answer { outcome: Outcome::Fresh(ran), meta })) if ran.mark < first + ran.results.len() as u64 => {
                 let FreshResults { mark, results } = *ran;
-                // With another mark, the replay is repeated. With the same one and no result, it has come too late.
-                if std::mem::replace(&mut turn.numbers.mark, mark) == mark && results.is_empty() {
+                // With another mark, the replay is repeated, unless the centre has lost writes. With the same one and no result, it
+                // has come too late.
+                if std::mem::replace(&mut turn.numbers.mark, mark) == mark && results.is_empty() || mark < kept {
                     break;
+                }
+                if let Err(error) = keep(turn, entries, &results) {
+                    tracing::error!(%error, "cannot keep the decided writes");
                 }
                 use_numbers(turn, results.len());
                 for result in results {
@@ -116,6 +134,26 @@ pub(super) async fn run(turn: &mut Turn<'_>, writes: &mut VecDeque<Queued>) -> V
         }
     }
     Vec::new()
+}
+
+/// Keeps the writes of a site that the centre has run.
+fn keep(turn: &Turn<'_>, entries: Vec<Entry>, results: &[Result<Outcome, Error>]) -> Result<(), StoreError> {
+    let cluster = &*turn.serving.cluster;
+    let mut batch = Batch::new();
+    for (mut entry, result) in entries.into_iter().zip(results) {
+        let Ok(outcome) = result else { continue };
+        if matches!(outcome, Outcome::Batch(batch) if batch.results.first() == Some(&ActionResult::If { held: false }))
+        {
+            entry.refusal = Some(Refusal::Condition);
+            entry.cause.otherwise_ran = !entry.intent.otherwise.is_empty();
+        }
+        turn.outbox.rows.keep(&mut batch, &entry, cluster.clock.latest_ms());
+    }
+    if !batch.is_empty() {
+        cluster.strong.store().write(batch)?;
+        drop(turn.outbox.sync(cluster));
+    }
+    Ok(())
 }
 
 fn reply(writes: &mut VecDeque<Queued>, decision: Result<Decision, Error>) {

@@ -23,8 +23,8 @@ use tokio::{
 };
 
 use super::{
-    Attempt, Numbers, Outbox, accepts, draft::Draft, error_of, fresh, immediate, knows_terms, lists::Overlaid,
-    replay::REPLAYED, tickets,
+    Attempt, Numbers, Outbox, Progress, accepts, draft::Draft, error_of, fresh, immediate, knows_terms,
+    lists::Overlaid, replay::REPLAYED, tickets,
 };
 use crate::{cluster::Cluster, serve::Serving};
 
@@ -273,8 +273,14 @@ impl Turn<'_> {
     /// have gone back, and the centre's mark would cover the numbers that it has used since.
     fn raise_numbers(&mut self, id: EpochId) -> Result<(), StoreError> {
         let cluster = &*self.serving.cluster;
-        if cluster.copy(&self.outbox.rows.name).is_some() && self.outbox.progress.borrow().series.is_none() {
-            self.outbox.begin_series(cluster);
+        if let Some(copy) = cluster.copy(&self.outbox.rows.name) {
+            let Progress { series, history, .. } = *self.outbox.progress.borrow();
+            if series.is_none() {
+                self.outbox.begin_series(cluster);
+            }
+            if let Some(first) = copy.history().filter(|_| history.is_none()) {
+                self.outbox.note_history(cluster, first)?;
+            }
         }
         if self.numbers.above_copies_of != Some(id.namespace) {
             let last = tickets::last_copy(&**cluster.strong.store(), id.namespace, cluster.config.me)?;

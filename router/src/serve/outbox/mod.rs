@@ -9,6 +9,7 @@
 //! | `overlay`, `lists`, `watches` | the values of the replica, with the waiting writes on top |
 //! | `tickets` | lists the entries, tells their fates, and dismisses them |
 //! | `replay` | runs the waiting writes when there is a quorum |
+//! | `second_runs` | brings back the writes of a site that its centre has lost |
 //! | `rows` | the rows on the disk, which outlive replicas and namespaces |
 
 mod draft;
@@ -20,6 +21,7 @@ mod lives;
 mod overlay;
 mod replay;
 mod rows;
+mod second_runs;
 mod series;
 mod tickets;
 mod ttls;
@@ -59,6 +61,7 @@ use crate::{
     cluster::{
         Cluster,
         calls::{self, Question, Reply},
+        copies::History,
         engines, monitor,
     },
 };
@@ -118,6 +121,8 @@ struct Progress {
     /// The first series of this process, and the highest number that it has sent.
     first_series: Option<Series>,
     sent: u64,
+    /// At a site, the history of the centre that has all kept writes.
+    history: Option<History>,
 }
 
 impl Outboxes {
@@ -129,7 +134,14 @@ impl Outboxes {
             totals.last = totals.last.max(outbox.rows.reserved(store)?);
             let first = outbox.rows.waiting(store, totals.first)?.next();
             let has_terms = first.is_some_and(|first| first.is_ok_and(|first| first.terms.is_some()));
-            outbox.progress.send_replace(Progress { totals, synced: totals.last, has_terms, ..Progress::default() });
+            let history = outbox.rows.history(store)?;
+            outbox.progress.send_replace(Progress {
+                totals,
+                synced: totals.last,
+                has_terms,
+                history,
+                ..Progress::default()
+            });
         }
         Ok(())
     }
@@ -249,6 +261,13 @@ pub(crate) fn open_series(serving: &Serving, name: &NamespaceName) -> Result<(u6
     // A fresh write has no entry yet, but may get one.
     open.extend(series.map(|_| Series::of(totals.last)).filter(|present| open.last() != Some(present)));
     Ok((totals.last, open))
+}
+
+/// Wakes the outbox of a site if its copy has shown another history of the centre.
+pub(crate) fn check_history(serving: &Serving, name: &NamespaceName) {
+    if let Some(outbox) = serving.outboxes.get(name).filter(|outbox| outbox.is_in_doubt(&serving.cluster)) {
+        outbox.progress.send_modify(|_| ());
+    }
 }
 
 /// Returns the record with which the copy of a site says up to which number it contains the writes of the outbox.

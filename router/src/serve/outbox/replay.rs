@@ -22,12 +22,13 @@ use duet_proto::{
     sites::Series,
 };
 use duet_store::{Batch, ReadError, StoreError, read_record};
-use futures::{StreamExt, future::join, stream::FuturesUnordered};
+use futures::{StreamExt, future::join3, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{
-    Outbox, intake, is_cut_off, mark_id,
+    Outbox, Progress, intake, is_cut_off, mark_id,
     rows::{self, Departure, Entry},
+    second_runs::Rewritten,
     tickets,
     ttls::{self, Timed},
 };
@@ -45,7 +46,7 @@ use crate::{
 pub(super) const REPLAYED: Portion = Portion::new("deferred writes", duet_proto::limits::REPLAYED_WRITES, 2);
 pub(super) const REPLAYED_BYTES: u64 = 1 << 20;
 /// The time for a replay among nodes nearby, and the addition for each byte.
-const TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(10);
 /// The addition for a site, whose centre may serve hundreds at once.
 const SITE_MARGIN: Duration = Duration::from_secs(12);
@@ -65,7 +66,8 @@ pub(crate) async fn run(serving: &Serving) -> Error {
     let mut next_clean_up = Instant::now();
     loop {
         draining.extend(std::mem::take(&mut *serving.outboxes.new.lock()).into_iter().map(|outbox| async move {
-            join(drain(&serving.cluster, &outbox), intake::serve(serving, &outbox)).await;
+            let cluster = &*serving.cluster;
+            join3(drain(cluster, &outbox), intake::serve(serving, &outbox), outbox.forget_kept(cluster)).await;
         }));
         tokio::select! {
             biased;
@@ -93,7 +95,9 @@ fn forget_proposals(cluster: &Cluster) -> Result<(), StoreError> {
 
 async fn drain(cluster: &Cluster, outbox: &Outbox) {
     let mut progress = outbox.progress.subscribe();
-    while progress.wait_for(|progress| progress.totals.waiting > 0).await.is_ok() {
+    let has_work =
+        |progress: &Progress| progress.totals.waiting > 0 || outbox.doubt(cluster, progress.history).is_some();
+    while progress.wait_for(has_work).await.is_ok() {
         let mut drain = Drain {
             cluster,
             outbox,
@@ -102,8 +106,9 @@ async fn drain(cluster: &Cluster, outbox: &Outbox) {
             most: REPLAYED.get(),
             unfit: None,
             copies: BTreeSet::new(),
+            rewritten: Rewritten::default(),
         };
-        while outbox.totals().waiting > 0 {
+        while outbox.totals().waiting > 0 || outbox.is_in_doubt(cluster) {
             let first = outbox.totals().first;
             let is_linked = drain.record().is_none_or(|record| !is_cut_off(cluster, &record));
             outbox.stall.lock().get_or_insert_with(|| (Instant::now(), "the log does not answer".into()));
@@ -134,37 +139,38 @@ async fn drain(cluster: &Cluster, outbox: &Outbox) {
 }
 
 /// The work on one outbox, until it is empty.
-struct Drain<'a> {
-    cluster: &'a Cluster,
-    outbox: &'a Outbox,
+pub(super) struct Drain<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) outbox: &'a Outbox,
     /// The last mark whose refusals are durable.
-    known: Option<KnownMark>,
+    pub(super) known: Option<KnownMark>,
     /// Whether the node has read the catalog since its last failure.
     knows_rules: bool,
     /// The entries for the next replay. It shrinks until it has found those that a quota refuses.
-    most: usize,
+    pub(super) most: usize,
     /// The entry that has exceeded a quota alone.
     unfit: Option<u64>,
     /// The entries that the log has skipped, because another copy had run.
     copies: BTreeSet<u64>,
+    pub(super) rewritten: Rewritten,
 }
 
 #[derive(Clone, Copy)]
-struct KnownMark {
+pub(super) struct KnownMark {
     place: Place,
-    number: u64,
+    pub(super) number: u64,
 }
 
 /// The place of a mark.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Place {
+pub(super) struct Place {
     /// The namespace in which the entries were deferred, and the one that has its name now.
-    origin: NamespaceId,
-    present: NamespaceId,
-    era: Era,
-    mark: MarkId,
+    pub(super) origin: NamespaceId,
+    pub(super) present: NamespaceId,
+    pub(super) era: Era,
+    pub(super) mark: MarkId,
     /// The id in the requests. For a site, it is that of the namespace at the centre.
-    addressed: NamespaceId,
+    pub(super) addressed: NamespaceId,
 }
 
 /// Sends a replay of some size to a member.
@@ -180,6 +186,25 @@ pub(super) async fn forward(cluster: &Cluster, request: DataRequest, bytes: u64)
     Ok(answer?.outcome)
 }
 
+/// Returns the entries for one replay, as long as they pass a test.
+pub(super) fn first_entries(
+    all: impl Iterator<Item = Result<Entry, StoreError>>,
+    most: usize,
+    test: impl Fn(&Entry) -> bool,
+) -> Result<Vec<Entry>, StoreError> {
+    let mut entries = Vec::new();
+    let mut bytes = 0;
+    for entry in all.take(most) {
+        let entry = entry?;
+        bytes += entry.size();
+        if !test(&entry) || bytes > REPLAYED_BYTES && !entries.is_empty() {
+            break;
+        }
+        entries.push(entry);
+    }
+    Ok(entries)
+}
+
 impl Drain<'_> {
     /// Notes the obstacle of a step for the status. A node that is cut off has a problem of its own.
     fn note_progress(&self, is_well: bool, stepped: &Result<(), Error>) {
@@ -192,6 +217,11 @@ impl Drain<'_> {
 
     async fn step(&mut self) -> Result<(), Error> {
         let cluster = self.cluster;
+        let copy = cluster.copy(&self.outbox.rows.name);
+        let checked = self.outbox.progress.borrow().history;
+        if let Some((copy, history)) = copy.as_ref().zip(self.outbox.doubt(cluster, checked)) {
+            return self.review(copy, history).await;
+        }
         let Some(first) = self.waiting(0, 1, |_| true)?.pop() else {
             return Err(StoreError::corrupt("an outbox lacks its entries").at(cluster.config.me));
         };
@@ -203,7 +233,6 @@ impl Drain<'_> {
             return Err(engines::changing(&self.outbox.rows.name, "this node is reading the catalog"));
         }
 
-        let copy = cluster.copy(&self.outbox.rows.name);
         let own = mark_id(cluster, id.namespace, first.terms.is_some());
         let series = Series::of(first.number);
         let (mark, addressed) = match &copy {
@@ -236,7 +265,7 @@ impl Drain<'_> {
         let deletable = if closed.is_none() { mark.min(self.mark_of_replica(&record, own)?) } else { mark };
         if first.number <= deletable {
             let ran = self.waiting(0, REPLAYED.get(), |entry| is_alike(entry) && entry.number <= deletable)?;
-            return self.settle(ran.into_iter().map(|entry| (entry, None)).collect()).await;
+            return self.settle(ran.into_iter().map(|entry| (entry, None)).collect(), true).await;
         }
         if let Some(refusal) = closed {
             return self.refuse_all(is_alike, refusal).await;
@@ -262,6 +291,11 @@ impl Drain<'_> {
             return self.learn_rules(&record).await;
         }
         self.check_links(&record)?;
+        if let Some(copy) = &copy
+            && !self.may_follow(copy, mark).await?
+        {
+            return Ok(());
+        }
         self.replay(place, mark, entries).await
     }
 
@@ -277,13 +311,13 @@ impl Drain<'_> {
     }
 
     /// Returns the namespace that has the name now.
-    fn record(&self) -> Option<Arc<NamespaceRecord>> {
+    pub(super) fn record(&self) -> Option<Arc<NamespaceRecord>> {
         let record = self.cluster.view().namespace(&self.outbox.rows.name)?.record.clone();
         (!matches!(record.state, NamespaceState::Deleting { .. })).then_some(record)
     }
 
     /// Spares a node that is cut off the attempts to connect.
-    fn check_links(&self, record: &NamespaceRecord) -> Result<(), Error> {
+    pub(super) fn check_links(&self, record: &NamespaceRecord) -> Result<(), Error> {
         match is_cut_off(self.cluster, record) {
             true => Err(Error::Unavailable { node: self.cluster.config.me, why: "it is cut off".into() }),
             false => Ok(()),
@@ -305,28 +339,13 @@ impl Drain<'_> {
 
     /// Returns the first waiting entries from a number on, as long as they pass a test.
     fn waiting(&self, from: u64, most: usize, test: impl Fn(&Entry) -> bool) -> Result<Vec<Entry>, Error> {
-        let read = || -> Result<_, StoreError> {
-            let mut entries = Vec::new();
-            let mut bytes = 0;
-            for entry in
-                self.outbox.rows.waiting(&**self.cluster.strong.store(), from.max(self.outbox.totals().first))?
-            {
-                let entry = entry?;
-                bytes += entry.size();
-                if !test(&entry) || bytes > REPLAYED_BYTES && !entries.is_empty() {
-                    break;
-                }
-                entries.push(entry);
-                if entries.len() == most {
-                    break;
-                }
-            }
-            Ok(entries)
-        };
-        read().map_err(|error| error.at(self.cluster.config.me))
+        let waiting = self.outbox.rows.waiting(&**self.cluster.strong.store(), from.max(self.outbox.totals().first));
+        waiting
+            .and_then(|waiting| first_entries(waiting, most, test))
+            .map_err(|error| error.at(self.cluster.config.me))
     }
 
-    async fn replay(&mut self, place: Place, mark: u64, entries: Vec<Entry>) -> Result<(), Error> {
+    pub(super) async fn replay(&mut self, place: Place, mark: u64, entries: Vec<Entry>) -> Result<(), Error> {
         let cluster = self.cluster;
         let entries = ttls::until_new_value(cluster, &self.outbox.rows, entries)
             .map_err(|error| error.at(cluster.config.me))?;
@@ -385,13 +404,18 @@ impl Drain<'_> {
                 owner: entry.owner,
                 ..ReplayedWrite::default()
             };
-            if let Some(refusal) = refusal {
+            // A second run must not book what the first one has refused.
+            if let Some(refusal) = entry.refusal.filter(|_| !entry.cause.otherwise_ran).or(refusal) {
                 writes.push(ReplayedWrite { handling: Handling::Refused(refusal), ..write });
                 continue;
             }
 
             let mut entry = ttls::shorten(cluster, &self.outbox.rows, mark, timed)
                 .map_err(|error| error.at(cluster.config.me))?;
+            self.rewritten.adapt(&mut entry);
+            if let Some(terms) = entry.terms.as_mut().filter(|_| entry.cause.otherwise_ran) {
+                terms.failed = Some(if let Some(Failed::Condition(at)) = entry.cause.failed { at } else { 0 });
+            }
             planted_bug!(cluster, ReplaysWithoutConditions, entry.terms = None);
             let otherwise = std::mem::take(&mut entry.intent.otherwise);
             writes.push(ReplayedWrite {
@@ -414,10 +438,17 @@ impl Drain<'_> {
     }
 
     /// Sends a replay, and stores the refusals in the mark of its answer.
-    async fn send(&mut self, place: Place, after: u64, writes: Vec<ReplayedWrite>, bytes: u64) -> Result<(), Error> {
+    pub(super) async fn send(
+        &mut self,
+        place: Place,
+        after: u64,
+        writes: Vec<ReplayedWrite>,
+        bytes: u64,
+    ) -> Result<(), Error> {
         let cluster = self.cluster;
         let me = cluster.config.me;
         let name = &self.outbox.rows.name;
+        let is_question = writes.is_empty();
         let sent = self.outbox.note_sent(writes.last().map_or(0, |write| write.number));
         let replay = Replay { node: me, mark: place.mark, era: place.era, after, writes };
         let request = replay.into_request(name.clone(), place.addressed);
@@ -437,7 +468,7 @@ impl Drain<'_> {
                 self.waiting(sent + 1, usize::MAX, |entry| (sent + 1..=mark.number).contains(&entry.number))?;
             if !unsure.is_empty() {
                 return self
-                    .refuse(unsure.into_iter().map(|entry| (entry, Some(Refusal::MayHaveRun))).collect())
+                    .refuse(unsure.into_iter().map(|entry| (entry, Some(Refusal::MayHaveRun))).collect(), false)
                     .await;
             }
         }
@@ -446,9 +477,12 @@ impl Drain<'_> {
         for (number, refusal) in mark.refused {
             let entry = self.outbox.rows.entry(&**cluster.strong.store(), number).map_err(|error| error.at(me))?;
             let cause = causes.get(&number).copied().unwrap_or_default();
-            refused.extend(
-                entry.filter(|entry| entry.refusal.is_none()).map(|entry| (Entry { cause, ..entry }, Some(refusal))),
-            );
+            let mut entry = entry.filter(|entry| entry.refusal.is_none());
+            if entry.is_none() && self.outbox.is_in_doubt(cluster) {
+                let is_new = !is_question && number > after;
+                entry = self.undone(number, is_new.then_some(cause)).map_err(|error| error.at(me))?;
+            }
+            refused.extend(entry.map(|entry| (Entry { cause, ..entry }, Some(refusal))));
         }
         planted_bug!(cluster, RefusalsForgotten, refused.clear());
         // Readers at a site would lose the other part of such a write until the copy has it, perhaps for a whole outage.
@@ -465,7 +499,7 @@ impl Drain<'_> {
         }
         if !refused.is_empty() {
             // After a crash, the mark still has these refusals, so their copies are sent again.
-            self.refuse(refused).await?;
+            self.refuse(refused, true).await?;
             self.outbox.sync(cluster).await.map_err(|error| error.at(me))?;
         }
         let copies = causes.into_iter().filter(|(_, cause)| cause.failed == Some(Failed::AsCopy));
@@ -477,11 +511,11 @@ impl Drain<'_> {
     /// Refuses the next entries of an epoch that has ended.
     async fn refuse_all(&self, has_ended: impl Fn(&Entry) -> bool, refusal: Refusal) -> Result<(), Error> {
         let entries = self.waiting(0, REPLAYED.get(), has_ended)?;
-        self.refuse(entries.into_iter().map(|entry| (entry, Some(refusal))).collect()).await
+        self.refuse(entries.into_iter().map(|entry| (entry, Some(refusal))).collect(), false).await
     }
 
     /// Stores refusals. The namespace that has the name now gets their copies first.
-    async fn refuse(&self, refused: Vec<(Entry, Option<Refusal>)>) -> Result<(), Error> {
+    pub(super) async fn refuse(&self, refused: Vec<(Entry, Option<Refusal>)>, is_marked: bool) -> Result<(), Error> {
         let me = self.cluster.config.me;
         if let Some(record) = self.record() {
             let copy = |(entry, refusal): &(Entry, _)| {
@@ -490,11 +524,11 @@ impl Drain<'_> {
             let copies = refused.iter().filter(|(entry, _)| entry.terms.is_some()).map(copy).collect();
             tickets::send_copies(self.cluster, &self.outbox.rows.name, &record, me, copies).await?;
         }
-        self.settle(refused).await
+        self.settle(refused, is_marked).await
     }
 
-    /// Ends the wait of entries. Those without a refusal have run.
-    async fn settle(&self, fates: Vec<(Entry, Option<Refusal>)>) -> Result<(), Error> {
+    /// Ends the wait of entries. Those without a refusal have run. A site keeps those whose fate a mark has told.
+    async fn settle(&self, fates: Vec<(Entry, Option<Refusal>)>, is_marked: bool) -> Result<(), Error> {
         let Drain { cluster, outbox, .. } = self;
         let fault = |error: StoreError| error.at(cluster.config.me);
         let _turn = outbox.turn.lock().await;
@@ -508,10 +542,19 @@ impl Drain<'_> {
         totals.oldest_ms = next.map(|entry| entry.deferred_ms);
 
         let mut batch = Batch::new();
+        let mut keeps = is_marked && cluster.copy(&outbox.rows.name).is_some();
+        planted_bug!(cluster, SitesForgetBookedWrites, keeps = false);
         for (entry, refusal) in fates {
             self.audit(&entry, refusal);
+            let entry = Entry { refusal, ..entry };
+            if keeps {
+                outbox.rows.keep(&mut batch, &entry, cluster.clock.latest_ms());
+            }
             match refusal {
-                Some(refusal) => outbox.rows.refuse(&mut batch, entry, refusal, &mut totals),
+                Some(refusal) => match outbox.rows.entry(&**cluster.strong.store(), entry.number).map_err(fault)? {
+                    Some(Entry { refusal: None, .. }) => outbox.rows.refuse(&mut batch, entry, refusal, &mut totals),
+                    listed => outbox.rows.refuse_kept(&mut batch, &entry, listed.as_ref(), &mut totals),
+                },
                 None => {
                     // The node has shown a write twice, or its wrong part. No event of the replica would undo that.
                     if self.copies.contains(&entry.number)

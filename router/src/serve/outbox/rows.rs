@@ -12,6 +12,8 @@
 //!   outbox/ d · name · number                               this write has left the list, not as it was shown
 //!   outbox/ x · name · time · number                        a note: a plain value of this waiting entry ends at this time
 //!   outbox/ c · name · fingerprint                          the certificates of a client whose entries wait
+//!   outbox/ b · name · number                               at a site: a decided entry, with the time of that
+//!   outbox/ h · name                                        at a site: the history of the centre that has those
 //! ```
 
 use std::ops::RangeInclusive;
@@ -22,13 +24,16 @@ use duet_proto::{
     TypedAction, Who, WriteId,
     deferred::{Cause, DeferredWrite, Intent, Refusal, Terms, Ticket},
     enrolment::Fingerprint,
-    escape, frame, unescape,
+    escape, frame,
+    sites::Series,
+    unescape,
 };
 use duet_store::{Batch, Family, StoreError, View, layout};
 use itertools::Itertools;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::overlay::{Effect, Target};
+use crate::cluster::copies::History;
 
 const TOTALS: u8 = b't';
 const ENTRY: u8 = b'e';
@@ -41,9 +46,14 @@ const ISSUED: u8 = b'i';
 const DEPARTED: u8 = b'd';
 const ENDING: u8 = b'x';
 const CERTIFICATES: u8 = b'c';
+const KEPT: u8 = b'b';
+const HISTORY: u8 = b'h';
 
 /// The fields of an entry that feature level 6 has added.
 type EntryTail = (Terms, Vec<Action>, Cause, Option<Fingerprint>);
+
+/// A decided entry of a site, after the time of its decision.
+type Kept = (u64, Entry, Option<Terms>, Vec<Action>, Cause);
 
 /// A deferred write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -299,6 +309,75 @@ impl Rows {
         let count = if entry.refusal.is_none() { &mut totals.waiting } else { &mut totals.refused };
         *count = count.saturating_sub(1);
         totals.bytes = totals.bytes.saturating_sub(entry.size());
+    }
+
+    /// Lists a kept entry as refused. `listed` is the row that it may have already.
+    pub(super) fn refuse_kept(&self, batch: &mut Batch, entry: &Entry, listed: Option<&Entry>, totals: &mut Totals) {
+        totals.refused += u64::from(listed.is_none());
+        totals.bytes = totals.bytes.saturating_sub(listed.map_or(0, Entry::size)) + entry.size();
+        totals.last_refused = totals.last_refused.max(entry.number);
+        self.put_entry(batch, entry);
+    }
+
+    // The decided entries of a site.
+
+    pub(super) fn keep(&self, batch: &mut Batch, entry: &Entry, now_ms: u64) {
+        let kept = (now_ms, entry, &entry.terms, &entry.intent.otherwise, entry.cause);
+        put(batch, self.numbered_key(KEPT, entry.number), &kept);
+    }
+
+    pub(super) fn forget(&self, batch: &mut Batch, number: u64) {
+        batch.delete(Family::Node, self.numbered_key(KEPT, number));
+    }
+
+    /// Returns the kept entries from a number on.
+    pub(super) fn kept<'a>(
+        &self,
+        store: &'a dyn View,
+        from: u64,
+    ) -> Result<impl Iterator<Item = Result<Entry, StoreError>> + use<'a>, StoreError> {
+        let rows = store.scan(
+            Family::Node,
+            &self.numbered_key(KEPT, from),
+            Some(&layout::after_prefix(&self.prefix(KEPT))),
+        )?;
+        Ok(rows.map(|row| {
+            let (key, value) = row?;
+            let (_, mut entry, terms, otherwise, cause): Kept = decode(&key, &value)?;
+            entry.intent.otherwise = otherwise;
+            Ok(Entry { terms, cause, ..entry })
+        }))
+    }
+
+    /// Returns the highest number among the kept entries of a series, or 0.
+    pub(super) fn last_kept(&self, store: &dyn View, series: Series) -> Result<u64, StoreError> {
+        let [from, to] = [series, Series(series.0 + 1)].map(|series| self.numbered_key(KEPT, series.base()));
+        let last = store.scan_reverse(Family::Node, &from, Some(&to))?.next().transpose()?;
+        Ok(last.and_then(|(key, _)| key.last_chunk().copied()).map_or(0, u64::from_be_bytes))
+    }
+
+    /// Returns the batch that deletes the entries which were decided before a time, or which the later ones leave no room.
+    pub(super) fn forget_kept(&self, store: &dyn View, before_ms: u64, room: u64) -> Result<Batch, StoreError> {
+        let (from, to) = layout::prefix_range(self.prefix(KEPT));
+        let mut batch = Batch::new();
+        let mut used = 0;
+        for row in store.scan_reverse(Family::Node, &from, Some(&to))? {
+            let (key, value) = row?;
+            used += value.len() as u64;
+            if used > room || decode::<Kept>(&key, &value)?.0 < before_ms {
+                batch.delete_range(Family::Node, from, layout::after_prefix(&key));
+                break;
+            }
+        }
+        Ok(batch)
+    }
+
+    pub(super) fn history(&self, store: &dyn View) -> Result<Option<History>, StoreError> {
+        get(store, &self.prefix(HISTORY))
+    }
+
+    pub(super) fn put_history(&self, batch: &mut Batch, history: History) {
+        put(batch, self.prefix(HISTORY).into(), &history);
     }
 
     // Numbers.

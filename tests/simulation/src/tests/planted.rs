@@ -100,6 +100,7 @@ planted! {
     a_shop_that_takes_a_vote: further_shops, Router::NewZonesTakeVotes, ["the office cannot work alone"];
     a_site_that_skips_changes: site_disasters, Router::SitesSkipGaps, ["the copy of"];
     a_site_that_goes_back: site_disasters, Router::SitesGoBack, ["has gone back"];
+    a_site_that_forgets_what_is_booked: site_disasters, Router::SitesForgetBookedWrites, ["is Some(Booked)"];
     a_site_that_shows_a_page: chain, Router::SitesShowPages, ["half of a transaction"];
     a_cloned_site_with_the_same_numbers: site_disasters, Router::SitesKeepTheirSeries, ["not in the books once"];
     a_site_that_resumes_from_an_image: site_disasters, Router::SitesTrustAnyMark, ["not the refusal MayHaveRun"];

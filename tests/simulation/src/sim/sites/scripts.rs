@@ -101,7 +101,7 @@ pub fn run_site_disasters(seed: u64, planted: Option<Bug>) -> Result<(), Finding
         miss_changes(&mut office, &shop).await?;
         restore(&office, &shop).await?;
         lose_a_grant(&office, &shop).await?;
-        recover(&mut office, &shop).await?;
+        recover(&mut office, &mut shop, seed).await?;
         shop.machine.crash()?;
         office.run.world.stop();
         Ok(())
@@ -226,18 +226,26 @@ async fn miss_changes(office: &mut Office, shop: &Shop) -> Result<(), String> {
     office.await_equal(shop).await
 }
 
-/// The restore may be meant to undo the writes of the shop, so a waiting one must not run.
+/// The restore may be meant to undo the writes of the shop, so neither a waiting one must run, nor one that it has undone.
 async fn restore(office: &Office, shop: &Shop) -> Result<(), String> {
-    let saved = Saved::take(&office.run.client).await?;
-    office.stock.put("undone", "v").await.map_err(text)?;
-    office.await_equal(shop).await?;
-    shop.machine.set_link(false);
     let stock = shop.namespace("stock")?;
+    let book = async |key| {
+        shop.machine.set_link(false);
+        let ticket = defer(&stock, key).await?;
+        shop.machine.set_link(true);
+        office.await_equal(shop).await.map(|()| ticket)
+    };
+    let kept = book("saved").await?;
+    let saved = Saved::take(&office.run.client).await?;
+    let undone = book("restored").await?;
+    shop.machine.set_link(false);
     let ticket = defer(&stock, "restored").await?;
     until(async || saved.replace(&office.run.client).await).await?;
 
     shop.machine.set_link(true);
     is_refused(&stock, ticket, Refusal::Replaced).await?;
+    is_refused(&stock, undone, Refusal::Replaced).await?;
+    check(matches!(stock.fate(kept).await, Ok(Some(Fate::Booked))), "a write that a restore has kept is refused")?;
     office.await_equal(shop).await?;
     drop(stock.batch().add("restored", 10).run_or_defer().await.map_err(text)?);
     office.await_equal(shop).await?;
@@ -268,8 +276,8 @@ async fn lose_a_grant(office: &Office, shop: &Shop) -> Result<(), String> {
     has_count(&office.stock, "denied", None).await
 }
 
-/// Two nodes are lost with a write that the shop has seen. A write of the shop waits meanwhile.
-async fn recover(office: &mut Office, shop: &Shop) -> Result<(), String> {
+/// Two nodes are lost with a write that the shop has seen, and with writes of the shop. Another one waits meanwhile.
+async fn recover(office: &mut Office, shop: &mut Shop, seed: u64) -> Result<(), String> {
     office.run.world.cut(&[1], false, true);
     shop.machine.reach(&[2, 3]);
     office.stock = office.stock.on(NodeId(2));
@@ -277,20 +285,62 @@ async fn recover(office: &mut Office, shop: &Shop) -> Result<(), String> {
     let stock = shop.namespace("stock")?;
     let has_it = async || Ok::<_, String>(stock.with_deferred().get("lost").await.map_err(text)?.is_some());
     until(async || check(has_it().await?, "a site stays with a node that is cut off")).await?;
+    let carts = shop.namespace("carts")?;
+    let overtaken = write_in_vain(office, shop).await?;
     shop.machine.reach(&[1]);
     sleep(15 * NOTICE).await;
     check(has_it().await?, "a site has gone back to the state of a node that is cut off")?;
     shop.machine.set_link(false);
+    if seed % 2 == 1 {
+        shop.machine.crash()?;
+        shop.machine.boot().await?;
+        until(async || has_it().await).await?;
+    }
     defer(&stock, "recovered").await?;
+    drop(stock.batch().put("sign", "last").run_or_defer().await.map_err(text)?);
 
     [2, 3].iter().for_each(|node| office.run.world.remove(*node));
     let operator = office.run.world.client(3, duet_proto::Role::Admin).await?;
     until(async || duet(&operator, &["recover", "--yes", "--lost"], "2,3", None).await).await?;
-    let [prices, central, carts] = ["prices", "stock", "carts"].map(|name| operator.namespace(name).map_err(text));
-    (office.prices, office.stock, office.carts) = (prices?, central?, carts?);
+    let [prices, central, of_office] =
+        ["prices", "stock", "carts"].map(|name| operator.namespace(name).map_err(text));
+    (office.prices, office.stock, office.carts) = (prices?, central?, of_office?);
+    until(async || office.stock.put("overtaken", "office").await.map_err(text)).await?;
 
     shop.machine.set_link(true);
     office.await_equal(shop).await?;
     check(!has_it().await?, "a site keeps a write that a recovery has lost")?;
-    has_count(&office.stock, "recovered", Some(1)).await
+    has_count(&office.stock, "recovered", Some(4)).await?;
+    is_refused(&stock, overtaken, Refusal::Changed).await?;
+    let shown = contents(&stock.with_deferred(), &KeyRange::all()).await?;
+    let shown = ["sign", "overtaken", "declined", "sold"].map(|key| shown.get(key).map(String::as_str));
+    check(shown == [Some("last"), Some("office"), Some("1"), None], &format!("second runs have left {shown:?}"))?;
+    has_count(&carts, "shop-1/items", Some(3)).await?;
+    let note = carts.get("shop-1/note").await.map_err(text)?.map(|note| note.value);
+    check(note.as_deref() == Some(b"2"), &format!("second runs have left the note {note:?}"))
+}
+
+/// Writes with and without a link, to nodes that will be lost. Returns the ticket of a put that the office will overtake.
+async fn write_in_vain(office: &Office, shop: &Shop) -> Result<Ticket, String> {
+    let (stock, carts) = (shop.namespace("stock")?, shop.namespace("carts")?);
+    for round in 0..3 {
+        let sale = stock.batch().add("recovered", 1).put("sign", round.to_string());
+        drop(sale.run_or_defer().await.map_err(text)?);
+        carts.batch().add("shop-1/items", 1).put("shop-1/note", round.to_string()).run().await.map_err(text)?;
+        until(async || check(shop.waiting() == 0, "two of three nodes take no writes of a site")).await?;
+    }
+
+    // After the recovery, this condition holds.
+    office.stock.counter("closed").set(1).await.map_err(text)?;
+    let is_open = [(Element::counter("closed"), Check::Absent)];
+    let sale = stock.batch().when_elements(is_open, |then| then.add("sold", 1), |other| other.add("declined", 1));
+    drop(sale.run_or_defer().await.map_err(text)?);
+
+    shop.machine.set_link(false);
+    let Ok(Submitted::Deferred(ticket)) = stock.batch().put("overtaken", "shop").run_or_defer().await else {
+        return Err("a put gets no ticket".into());
+    };
+    shop.machine.reach(&[2, 3]);
+    until(async || check(shop.waiting() == 0, "two of three nodes take no writes of a site")).await?;
+    Ok(ticket)
 }

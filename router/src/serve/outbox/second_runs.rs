@@ -1,0 +1,233 @@
+//! A site keeps its decided writes for a week, because a recovery or a restore of its centre may lose them.
+//!
+//! ```text
+//!   the centre has another history ─► read the mark of each series ─► the kept writes above it are lost
+//!                                                                      ├─ by a recovery: they run again, under their numbers
+//!                                                                      └─ by a restore: they are refused as `replaced`
+//! ```
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+use duet_proto::{
+    Action, Comparison, Condition, Error, Expect, KeyRange, NodeId, Stamp, Test,
+    deferred::{Cause, MarkId, Refusal},
+    sites::Series,
+};
+use duet_store::{Batch, StoreError};
+use itertools::Itertools;
+use tokio::time::{sleep, timeout};
+
+use super::{
+    Outbox,
+    replay::{Drain, Place, TIMEOUT, first_entries},
+    rows::{Entry, Rows},
+    tickets,
+};
+use crate::cluster::{
+    Cluster,
+    copies::{History, SiteCopy},
+    engines,
+};
+
+/// The time for which a site keeps a decided write, and the size of those of one namespace.
+const KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
+const KEPT_BYTES: u64 = 64 << 20;
+/// The time between two deletions of older ones. A site that has not heard of its centre since may have missed a recovery.
+const CLEAN_UP: Duration = Duration::from_secs(600);
+
+/// The plain values that second runs leave, by their keys and numbers.
+#[derive(Default)]
+pub(super) struct Rewritten(BTreeMap<(Bytes, u64), Option<Bytes>>);
+
+impl Rewritten {
+    fn note(&mut self, entry: &Entry) {
+        let changes = match entry.refusal {
+            None => &entry.intent.changes[..],
+            Some(_) if entry.cause.otherwise_ran => &entry.intent.otherwise,
+            Some(_) => &[],
+        };
+        for change in changes {
+            match change {
+                Action::Put { key, value, .. } => self.0.insert((key.clone(), entry.number), Some(value.clone())),
+                Action::Delete { range, .. } => self.0.insert((range.start.clone(), entry.number), None),
+                _ => None,
+            };
+        }
+    }
+
+    /// Lets a write expect the value of an earlier one that runs again. The version that it has seen will not return.
+    pub(super) fn adapt(&self, entry: &mut Entry) {
+        for seen in entry.terms.iter_mut().flat_map(|terms| &mut terms.seen) {
+            if let Some(Condition { range: KeyRange { start: key, .. }, test: test @ Test::State(_) }) =
+                &mut seen.unchanged
+                && let Some((_, value)) = self.0.range((key.clone(), 0)..(key.clone(), entry.number)).next_back()
+                && (value.is_none() || *test != Test::State(Expect::Absent))
+            {
+                *test = value.clone().map_or(Test::State(Expect::Absent), |it| Test::Value(Comparison::Equal, it));
+                seen.version = Stamp::default();
+            }
+        }
+    }
+}
+
+impl Outbox {
+    /// Returns the history of the centre, if the kept writes were decided in another one.
+    pub(super) fn doubt(&self, cluster: &Cluster, checked: Option<History>) -> Option<History> {
+        let present = cluster.copy(&self.rows.name)?.history()?;
+        (present != checked?).then_some(present)
+    }
+
+    pub(super) fn is_in_doubt(&self, cluster: &Cluster) -> bool {
+        let checked = self.progress.borrow().history;
+        self.doubt(cluster, checked).is_some()
+    }
+
+    /// Notes that a history has all kept writes.
+    pub(super) fn note_history(&self, cluster: &Cluster, history: History) -> Result<(), StoreError> {
+        let mut batch = Batch::new();
+        self.rows.put_history(&mut batch, history);
+        cluster.strong.store().write(batch)?;
+        self.progress.send_modify(|progress| progress.history = Some(history));
+        Ok(())
+    }
+
+    /// Deletes the kept writes that are too old or too many. Never ends.
+    pub(super) async fn forget_kept(&self, cluster: &Cluster) {
+        let _ = self.progress.subscribe().wait_for(|progress| progress.history.is_some()).await;
+        loop {
+            sleep(CLEAN_UP).await;
+            if let Err(error) = self.forget_kept_once(cluster).await {
+                tracing::warn!(namespace = %self.rows.name, %error, "cannot delete the old writes of an outbox");
+            }
+        }
+    }
+
+    async fn forget_kept_once(&self, cluster: &Cluster) -> Result<(), Error> {
+        let has_contact = |copy: &SiteCopy| copy.known().confirmed.is_some_and(|at| at.elapsed() < CLEAN_UP);
+        if self.is_in_doubt(cluster) || cluster.copy(&self.rows.name).is_some_and(|copy| !has_contact(&copy)) {
+            return Ok(());
+        }
+        let rows = Rows::new(self.rows.name.clone());
+        let before_ms = cluster.clock.now_ms().saturating_sub(KEPT.as_millis() as u64);
+        let batch =
+            engines::off_thread(cluster, move |strong| rows.forget_kept(&**strong.store(), before_ms, KEPT_BYTES))
+                .await?;
+        if !batch.is_empty() {
+            cluster.committer.submit_with(batch, drop);
+        }
+        Ok(())
+    }
+}
+
+impl Drain<'_> {
+    /// Brings back the kept writes that a history of the centre lacks.
+    pub(super) async fn review(&mut self, copy: &SiteCopy, history: History) -> Result<(), Error> {
+        let Drain { cluster, outbox, .. } = *self;
+        let fault = |error: StoreError| error.at(cluster.config.me);
+        let store = &**cluster.strong.store();
+        let record = self.record().ok_or_else(|| engines::changing(&copy.name, "this site is creating its copy"))?;
+        self.check_links(&record)?;
+        // Fresh writes are kept at the end of their turn.
+        drop(outbox.turn.lock().await);
+
+        let mut from = 0;
+        while let Some(first) =
+            outbox.rows.kept(store, from).and_then(|mut kept| kept.next().transpose()).map_err(fault)?
+        {
+            let series = Series::of(first.number);
+            let mark = MarkId::of_series(NodeId(0), series);
+            let place = Place {
+                origin: record.id,
+                present: record.id,
+                era: record.era(),
+                mark,
+                addressed: history.namespace,
+            };
+            let closed = |entry: &Entry| match entry.namespace == record.id {
+                true => copy.refusal_of(entry.number),
+                false => Some(Refusal::Replaced),
+            };
+
+            self.send(place, 0, Vec::new(), 0).await?;
+            while let Some(mark) = self.known.map(|known| known.number)
+                && let lost = self.lost(series, mark).map_err(fault)?
+                && let Some(refusal) = lost.first().map(closed)
+            {
+                let lost = Vec::from_iter(lost.into_iter().take_while(|entry| closed(entry) == refusal));
+                if let Some(refusal) = refusal {
+                    self.refuse_lost(lost, refusal).await?;
+                } else {
+                    tracing::info!(namespace = %copy.name, writes = lost.len(), "the centre has lost writes, which run again");
+                    lost.iter().for_each(|entry| self.rewritten.note(entry));
+                    self.copy_listed(&lost).await?;
+                    self.replay(place, mark, lost).await?;
+                }
+                *outbox.stall.lock() = None;
+            }
+            from = Series(series.0 + 1).base();
+        }
+
+        self.known = None;
+        copy.wanted.notify_one();
+        outbox.note_history(cluster, history).map_err(fault)
+    }
+
+    /// Returns whether the next writes may follow a mark. If it does not cover all kept writes, the copy must first tell whether the
+    /// centre has another history. If not, they belong to earlier series, or an eventual member lacks them for now.
+    pub(super) async fn may_follow(&self, copy: &SiteCopy, mark: u64) -> Result<bool, Error> {
+        let Drain { cluster, outbox, .. } = *self;
+        let later = outbox.rows.kept(&**cluster.strong.store(), mark + 1).map(|mut kept| kept.next().is_some());
+        if later.map_err(|error| error.at(cluster.config.me))? {
+            let late = |_| engines::changing(&copy.name, "this site is updating its copy");
+            timeout(TIMEOUT, copy.refresh()).await.map_err(late)?;
+        }
+        Ok(!outbox.is_in_doubt(cluster))
+    }
+
+    /// Returns the next kept writes above a mark, with those between them that still wait.
+    fn lost(&self, series: Series, mark: u64) -> Result<Vec<Entry>, StoreError> {
+        let (rows, store) = (&self.outbox.rows, &**self.cluster.strong.store());
+        let from = series.base().max(mark + 1);
+        let last = rows.last_kept(store, series)?;
+        let number = |entry: &Result<Entry, StoreError>| entry.as_ref().map_or(0, |entry| entry.number);
+        let waiting = rows.waiting(store, from.max(self.outbox.totals().first))?;
+        let both = rows.kept(store, from)?.merge_by(waiting, |one, other| number(one) <= number(other));
+        first_entries(both, self.most, |entry| entry.number <= last)
+    }
+
+    /// Gives the centre the copies of those refusals that the site still lists.
+    async fn copy_listed(&self, lost: &[Entry]) -> Result<(), Error> {
+        let Drain { cluster, outbox, .. } = *self;
+        let me = cluster.config.me;
+        let refused = lost.iter().filter(|entry| entry.refusal.is_some());
+        let listed =
+            refused.filter_map(|entry| outbox.rows.entry(&**cluster.strong.store(), entry.number).transpose());
+        let copies = listed.map_ok(|entry| (entry.number, Some(entry.listed(me))));
+        let copies = copies.try_collect().map_err(|error: StoreError| error.at(me))?;
+        let Some(record) = self.record() else { return Ok(()) };
+        tickets::send_copies(cluster, &outbox.rows.name, &record, me, copies).await
+    }
+
+    /// Lists the lost writes that must not run again, and forgets them. A refusal that has changed nothing stays as it is.
+    async fn refuse_lost(&self, lost: Vec<Entry>, refusal: Refusal) -> Result<(), Error> {
+        let Drain { cluster, outbox, .. } = *self;
+        let mut forgotten = Batch::new();
+        lost.iter().for_each(|entry| outbox.rows.forget(&mut forgotten, entry.number));
+        let (unchanged, undone): (Vec<_>, Vec<_>) =
+            lost.into_iter().partition(|entry| entry.refusal.is_some() && !entry.cause.otherwise_ran);
+        self.copy_listed(&unchanged).await?;
+        let refuse = |entry| (Entry { cause: Cause::default(), ..entry }, Some(refusal));
+        self.refuse(undone.into_iter().map(refuse).collect(), false).await?;
+        cluster.strong.store().write(forgotten).map_err(|error| error.at(cluster.config.me))
+    }
+
+    /// Returns a refused write if its first run had left more. Only the answer to a replay has the cause of each refusal.
+    pub(super) fn undone(&self, number: u64, cause: Option<Cause>) -> Result<Option<Entry>, StoreError> {
+        let kept = self.outbox.rows.kept(&**self.cluster.strong.store(), number)?.next().transpose()?;
+        let has_left_more = |kept: &Entry| {
+            kept.refusal.is_none() || kept.cause.otherwise_ran && cause.is_some_and(|cause| !cause.otherwise_ran)
+        };
+        Ok(kept.filter(|kept| kept.number == number && has_left_more(kept)))
+    }
+}
