@@ -8,6 +8,7 @@ use std::{
 use duet_proto::{
     Action, ActionResult, BatchResult, Error, NodeId, Op, Outcome, TypedAction,
     deferred::{DeferredWrite, Fate, OutboxPage, OutboxRequest, Ticket},
+    sites::Series,
 };
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -238,9 +239,12 @@ impl Refusals {
 fn repeatable(write: &DeferredWrite) -> Op {
     let mut intent = write.intent.clone();
     intent.otherwise.clear();
+    // The write of a site has another node in its ticket at the centre.
+    let is_of_site = Series::of(write.ticket.number) > Series::default();
+    let ticket = if is_of_site { Ticket { node: NodeId(0), ..write.ticket } } else { write.ticket };
     for (at, change) in intent.changes.iter_mut().enumerate() {
         if let Action::Typed(TypedAction::Add(element, amount)) = change {
-            let id = format!("deferred/{}/{}/{at}", write.ticket, write.deferred_ms);
+            let id = format!("deferred/{ticket}/{}/{at}", write.deferred_ms);
             *change = Action::Typed(TypedAction::addition(element.clone(), *amount, Some(id.into())));
         }
     }

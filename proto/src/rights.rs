@@ -345,9 +345,15 @@ pub enum Missing {
 }
 
 impl Denial {
+    /// The beginning of the user, if it is the site of the client that lacks the right.
+    pub const SITE: &'static str = "site ";
+
     /// Returns a clause with the command that grants the missing right.
     pub(crate) fn advice(&self) -> String {
         let Some(user) = &self.user else { return "log in as a user that has a grant".into() };
+        if user.starts_with(Denial::SITE) {
+            return "only its centre can grant these keys to the site".into();
+        }
         let flag = match self.missing {
             Missing::Keys(Right::Admin, _) | Missing::Lease(Right::Admin, _) => "--admin",
             Missing::Keys(Right::Write, _) | Missing::Lease(Right::Write, _) => "--write",

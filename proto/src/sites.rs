@@ -85,6 +85,8 @@ pub enum SiteRequest {
     Fetch(Fetch),
     /// One part of `Listen`, for a member. Only nodes may send it.
     Check(Check),
+    /// Lists the refusals of a site that were dismissed.
+    Dismissals(Dismissals),
 }
 
 /// The answer to the [`SiteRequest`] with the same position.
@@ -96,6 +98,19 @@ pub enum SiteAnswer {
     Fetched(Page),
     /// A later cursor for the same copy, or `None` if the copy is outdated.
     Checked(Option<CopyCursor>),
+    /// The first numbers, each with whether a client has run its write again.
+    Dismissed(Vec<(u64, bool)>),
+}
+
+/// The question which refusals of a site an operator of the centre has dismissed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Dismissals {
+    /// The namespace.
+    pub namespace: NamespaceName,
+    /// The id of the site. The node that knows the site sets it.
+    pub site: NodeId,
+    /// The first number.
+    pub from: u64,
 }
 
 tagged! {
@@ -365,7 +380,7 @@ impl SiteRequest {
     pub fn hold_ms(&self) -> u32 {
         match self {
             SiteRequest::Listen(Listen { hold_ms, .. }) | SiteRequest::Check(Check { hold_ms, .. }) => *hold_ms,
-            SiteRequest::Fetch(_) => 0,
+            SiteRequest::Fetch(_) | SiteRequest::Dismissals(_) => 0,
         }
     }
 }

@@ -327,6 +327,18 @@ pub enum SnapshotRequest {
     },
 }
 
+impl SnapshotRequest {
+    /// Returns the name that the request gives to restored data.
+    #[must_use]
+    pub fn restored(&self) -> Option<&NamespaceName> {
+        match self {
+            SnapshotRequest::Place { name, .. } => Some(name),
+            SnapshotRequest::Publish(publication) => Some(&publication.name),
+            _ => None,
+        }
+    }
+}
+
 /// A namespace that is loaded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Publication {

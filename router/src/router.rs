@@ -166,6 +166,9 @@ impl Router {
         match request {
             SiteRequest::Fetch(fetch) => sites::fetch(&self.serving, fetch, deadline).await.map(SiteAnswer::Fetched),
             SiteRequest::Check(check) => sites::check(&self.serving, check, deadline).await.map(SiteAnswer::Checked),
+            SiteRequest::Dismissals(asked) => {
+                sites::dismissals(&self.serving, asked, deadline).await.map(SiteAnswer::Dismissed)
+            }
             SiteRequest::Listen(_) => Err(Error::InvalidRequest { why: "only a site can listen".into() }),
         }
     }
@@ -253,9 +256,12 @@ impl Router {
         if !matches!(admin, Admin::SetLevel { .. }) {
             cluster.barrier.pass(&cluster.catalog, deadline).await?;
         }
-        if let Some(name) = admin.namespace().filter(|name| admin.is_write() && self.is_copy(name))
-            && !matches!(admin, Admin::ChangeRights { .. })
-        {
+        let changed = match &admin {
+            Admin::Snapshot(request) => request.restored(),
+            Admin::ChangeRights { .. } => None,
+            admin => admin.namespace().filter(|_| admin.is_write()),
+        };
+        if let Some(name) = changed.filter(|name| self.is_copy(name)) {
             return Err(Error::InvalidRequest {
                 why: format!("{name} is a copy; change it at the centre of this site"),
             });
@@ -266,7 +272,7 @@ impl Router {
         let id = options.namespace_id;
         let is_local = options.freshness == Freshness::IfPossible && !admin.is_write();
         let refresh = async || if is_local { Ok(()) } else { cluster.catalog.refresh(deadline).await };
-        match &admin {
+        let response = match &admin {
             Admin::ListNamespaces => {
                 refresh().await?;
                 Ok(Response::Namespaces(engines::namespaces(&self.cluster)))
@@ -315,7 +321,8 @@ impl Router {
                 administration::await_goal(cluster, goal, deadline).await
             }
             _ => self.administer_catalog(requester, &admin, id, deadline).await,
-        }
+        };
+        response.map(|response| cluster.copies.with_central_modes(response))
     }
 
     async fn show_rights(&self, requester: &Requester, name: Option<&NamespaceName>) -> Result<Response, Error> {

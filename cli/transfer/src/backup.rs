@@ -119,7 +119,9 @@ pub async fn run(client: &Client, args: &Backup, printer: Printer) -> Result<(),
             args.dir.display()
         )));
     }
-    let all = Vec::from_iter(all.into_iter().filter(|info| !info.name.is_system() && info.phase != Phase::Deleting));
+    let copies = crate::copies::left_out(client).await?;
+    let is_own = |info: &NamespaceInfo| !info.name.is_system() && !copies.contains(&info.name);
+    let all = Vec::from_iter(all.into_iter().filter(|info| is_own(info) && info.phase != Phase::Deleting));
     if let Err(error) = client.admin().note_backup(all.len() as u64).await {
         say(format!("warning: the audit log may lack this backup, because {error}"));
     }

@@ -16,6 +16,7 @@ pub mod args;
 pub mod backup;
 mod completeness;
 pub mod continuity;
+mod copies;
 pub mod export;
 pub mod import;
 pub mod records;

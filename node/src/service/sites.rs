@@ -11,7 +11,7 @@ use duet_gate::{Charge, ClientContext, Permit};
 use duet_proto::{
     DataRequest, Error, KeyRange, Mode, NamespaceName, NodeId, Op, Query, Request, Response, Role, ScanLimit,
     deferred::Defer,
-    sites::{self, CopyCursor, Fetch, SiteRequest},
+    sites::{self, CopyCursor, Dismissals, Fetch, SiteRequest},
 };
 use futures::future::BoxFuture;
 
@@ -35,6 +35,7 @@ impl SiteCall<'_> {
             Request::Query(Query::Site(request)) => match &**request {
                 SiteRequest::Listen(listen) => self.listen(listen).await,
                 SiteRequest::Fetch(fetch) => self.fetch(fetch).await,
+                SiteRequest::Dismissals(asked) => self.dismissals(asked).await,
                 SiteRequest::Check(_) => refused,
             },
             Request::Data(data) => match &data.op {
@@ -62,6 +63,14 @@ impl SiteCall<'_> {
             Ok(()) => self.at_member(name, fetch.since.as_ref(), &Request::Query(Query::Site(request.into()))).await,
             Err(refusal) => Err(refusal),
         };
+        permit.end(result.as_ref().err());
+        result
+    }
+
+    async fn dismissals(self, asked: &Dismissals) -> Result<Response, Error> {
+        let permit = self.enter(&asked.namespace, &Op::Batch { actions: Vec::new() }).await?;
+        let request = SiteRequest::Dismissals(Dismissals { site: sites::id_of(self.site), ..asked.clone() });
+        let result = self.at_member(&asked.namespace, None, &Request::Query(Query::Site(request.into()))).await;
         permit.end(result.as_ref().err());
         result
     }

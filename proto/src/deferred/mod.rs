@@ -110,7 +110,7 @@ impl fmt::Display for Refusal {
             Refusal::Condition => "its condition does not hold",
             Refusal::WrongType => "a key has another type",
             Refusal::Invalid => "it does not fit the present value",
-            Refusal::Denied => "its user lacks a permission",
+            Refusal::Denied => "its user or its site lacks a permission",
             Refusal::Quota => "it would exceed a quota",
             Refusal::Switched => "the namespace was switched to eventual",
             Refusal::Replaced => "the namespace was deleted, or replaced by a restore",

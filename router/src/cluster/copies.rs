@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
+    fmt, slice,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::SeqCst},
@@ -123,6 +123,22 @@ impl Copies {
         });
         self.0.lock().insert(name.clone(), copy.clone());
         copy
+    }
+
+    /// Gives the copies in the answer to an administrator the modes that they have at the centre.
+    pub(crate) fn with_central_modes(&self, mut response: Response) -> Response {
+        let infos = match &mut response {
+            Response::Namespaces(all) => &mut all[..],
+            Response::Namespace(info) => slice::from_mut(info),
+            Response::Switch(switch) => slice::from_mut(&mut switch.namespace),
+            _ => &mut [],
+        };
+        for info in infos {
+            if let Some(held) = self.get(&info.name).and_then(|copy| copy.held().ok()) {
+                info.mode = held.cursor.mode();
+            }
+        }
+        response
     }
 
     pub(crate) fn remove(&self, name: &NamespaceName) {

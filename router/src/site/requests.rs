@@ -15,7 +15,7 @@ use duet_proto::{
     Outcome, RequestOptions, Right, WriteId, deferred::Defer,
 };
 use duet_store::StoreError;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::{
     cluster::copies::{Held, SiteCopy},
@@ -70,7 +70,7 @@ fn check(copy: &SiteCopy, held: &Held, op: &Op) -> Result<(), Error> {
     };
     match duet_gate::first_need(op, lacks) {
         Some((right, keys)) => {
-            let user = Some(copy.uplink.site().into());
+            let user = Some(format!("{}{}", Denial::SITE, copy.uplink.site()));
             Err(Error::Denied(
                 Denial { user, namespace: copy.name.clone(), missing: Missing::Keys(right, keys) }.into(),
             ))
@@ -98,6 +98,18 @@ impl Call<'_> {
             || options.holds_state
             || options.held_state.is_some();
         match options.freshness {
+            _ if options.holds_state && !is_strong => {
+                let why = "only a strong namespace has one state at each moment".into();
+                Err(Error::Unsupported { mode: Mode::Eventual, why })
+            }
+            _ if options.holds_state && *consistency != Consistency::Local => {
+                let refreshed = async || timeout_at(self.deadline, self.copy.refresh()).await.is_ok();
+                if self.copy.uplink.is_up() && refreshed().await {
+                    self.read_copy().await
+                } else {
+                    Err(self.copy.without_link())
+                }
+            }
             _ if is_local => self.read_copy().await,
             _ if matches!(op, Op::Conflicts(_)) => self.relay(None).await,
             Freshness::Default if *consistency == Consistency::Local || !is_strong => self.read_copy().await,
@@ -202,7 +214,7 @@ impl Call<'_> {
             }
             (Err(Error::EpochChanged { epoch, .. }), _) => {
                 copy.known().position = (epoch, 0);
-                let _ = tokio::time::timeout_at(deadline, copy.refresh()).await;
+                let _ = timeout_at(deadline, copy.refresh()).await;
                 if let Some(id) = request.attempt {
                     self.number(id).await?;
                 }

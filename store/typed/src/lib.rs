@@ -60,6 +60,7 @@ mod rows;
 mod size;
 mod sweep;
 
+pub use self::once::{check_retry, last_run};
 pub use conflicts::{lost_to_restore, overwritten, rival_values, second_type};
 pub use edit::{Changes, Context, Deleted, Editor};
 pub use ends::{ended_part, kept_end};

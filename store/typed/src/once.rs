@@ -48,9 +48,25 @@ fn receipts(rows: &dyn Rows, key: &Bytes) -> Result<Vec<(Bytes, Stamp, Receipt)>
 }
 
 /// Returns the version of the latest receipt for an id, and its amount.
-pub(crate) fn last_run(rows: &dyn Rows, element: &Element, id: &[u8]) -> Result<Option<(Stamp, i64)>, Fault> {
+///
+/// # Errors
+/// If a row cannot be read.
+pub fn last_run(rows: &dyn Rows, element: &Element, id: &[u8]) -> Result<Option<(Stamp, i64)>, Fault> {
     let runs = receipts(rows, &receipt::key(element, id, Writer::default()))?;
     Ok(runs.into_iter().map(|(_, stamp, receipt)| (stamp, receipt.reversal.amount)).max())
+}
+
+/// Checks that an addition with a known id has the amount of the first one.
+///
+/// # Errors
+/// [`Error::InvalidRequest`].
+pub fn check_retry(id: &[u8], first: i64, amount: i64) -> Result<(), Fault> {
+    if first == amount {
+        return Ok(());
+    }
+    let why =
+        format!("the id {} was used to add {first}, not {amount}; give each addition an id of its own", quoted(id));
+    Err(Error::InvalidRequest { why }.into())
 }
 
 impl Editor<'_> {
@@ -73,13 +89,7 @@ impl Editor<'_> {
             self.write(key, receipt.body(stamp.hlc.millis().saturating_add(keep_ms)));
             return Ok(sum);
         };
-        if first != amount {
-            let why = format!(
-                "the id {} was used to add {first}, not {amount}; give each addition an id of its own",
-                quoted(id)
-            );
-            return Err(Error::InvalidRequest { why }.into());
-        }
+        check_retry(id, first, amount)?;
         self.repeated = Some(version);
         Ok(get(self.rows, element)?.unwrap_or_else(|| Item::new(element.clone(), "0".into(), version, None)))
     }

@@ -58,7 +58,11 @@ impl Origin<'_> {
         let source =
             if self.local { Source::of(namespace.clone()) } else { self.open_eventual(&namespace, range).await? };
         if namespace.routing().mode() == Some(Mode::Strong) {
-            return Ok(Source::of_one_moment(&namespace, range).await?);
+            // To its clients, the copy of a site is strong in either mode.
+            match Source::of_one_moment(&namespace, range).await {
+                Err(ClientError::Cluster(Error::Unsupported { mode: Mode::Eventual, .. })) => {}
+                source => return Ok(source?),
+            }
         }
         Ok(source)
     }

@@ -33,11 +33,17 @@ const ATTEMPTS: usize = 3;
 /// Runs the command.
 pub(super) async fn run(client: &Client, args: &SaveSnapshot, printer: Printer) -> Result<(), Failure> {
     let mut sources = Sources::new(client, args.history, args.local);
-    let (mut header, mut supplement, all) = match sources.describe().await {
+    let (mut header, mut supplement, mut all) = match sources.describe().await {
         // The node may have failed just after it proved to be current.
         Err(_) if !sources.lacks_catalog => sources.describe().await?,
         described => described?,
     };
+    let copies = crate::copies::left_out(client).await?;
+    if let Some(name) = args.namespaces.iter().find(|name| copies.contains(name)) {
+        return Err(Failure::failed(format!("{name} is a copy")));
+    }
+    header.namespaces.retain(|name| !copies.contains(name));
+    all.retain(|info| !copies.contains(&info.name));
     if let Some(name) = args.namespaces.iter().find(|name| !header.namespaces.contains(name)) {
         return Err(Error::NamespaceNotFound { name: name.clone() }.into());
     }

@@ -108,6 +108,11 @@ fn check_name(view: &View, name: &str, role: Role, now_ms: u64) -> Result<(), Er
         return Err(Error::NeedsUpgrade { what: "sites".into(), needs: Level::NEWEST, has });
     }
 
+    let user = view.realms.get(&duet_proto::NamespaceId::SYSTEM).and_then(|table| table.record.users.get(name));
+    if role == Role::Site && user.is_some_and(|user| user.password.is_some()) {
+        return Err(invalid(format!("{name} is a user; give the site another name")));
+    }
+
     let enrolled = view.enrolled.values().filter_map(|entry| match &*entry.record {
         EnrolledKey { owner: KeyOwner::Client { name, role }, revoked: false, .. } => Some((name, *role)),
         _ => None,

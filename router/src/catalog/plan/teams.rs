@@ -14,6 +14,11 @@ pub(crate) fn close_new_cluster(founding: Plan) -> Plan {
 
 /// Plans a change of the rights table of a namespace, or of the cluster.
 pub(super) fn change_rights(view: &View, name: Option<&NamespaceName>, change: &RightsChange) -> Result<Plan, Error> {
+    if let (None, RightsChange::AddUser(user, Some(_)) | RightsChange::SetPassword(user, Some(_))) = (name, change)
+        && view.sites().contains(user.as_str())
+    {
+        return Err(Error::InvalidRequest { why: format!("{user} is a site; give the user another name") });
+    }
     let (id, plan) = begin(view, name, Goal::Done)?;
     change_table(plan, view, id, name, change)
 }

@@ -121,7 +121,9 @@ impl Draft<'_> {
         let mut may_have_run = self.may_have_run;
         planted_bug!(cluster, RetriesAreFirstCopies, may_have_run = false);
         if self.has_terms {
-            let written_ms = self.write.is_eventual.then_some(entry.deferred_ms);
+            // A new TTL travels as a put of the shown value, which must not replace any other one.
+            let renews = || request.op.actions().iter().any(|action| matches!(action, Action::Update { .. }));
+            let written_ms = (self.write.is_eventual && !renews()).then_some(entry.deferred_ms);
             entry.terms = Some(Terms { seen, failed: None, may_have_run, written_ms });
         } else {
             for Seen { unchanged, deadline_ms, .. } in seen {
@@ -153,7 +155,16 @@ impl Draft<'_> {
         }
         let version =
             if let Outcome::Batch(batch) = &reading.answer.outcome { batch.stamp } else { Stamp::default() };
-        let targets = needs_value.into_keys().zip(reading.shown).collect();
+        let mut targets = BTreeMap::from_iter(needs_value.into_keys().zip(reading.shown));
+        let cluster = &*self.serving.cluster;
+        for (target, shown) in targets.iter_mut().filter(|_| copy.is_some()) {
+            if let Target::Receipt(element, id) = target {
+                let noted =
+                    self.outbox.rows.addition(&**cluster.strong.store(), element, id, cluster.clock.latest_ms());
+                let noted = noted.map_err(|error| error.at(cluster.config.me))?;
+                shown.value = shown.value.take().or(noted.map(|_| Bytes::new()));
+            }
+        }
         let emptied = self.emptied(&targets)?;
         Ok(Scene { targets, version, emptied })
     }

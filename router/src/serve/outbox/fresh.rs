@@ -68,9 +68,7 @@ pub(super) async fn run(turn: &mut Turn<'_>, writes: &mut VecDeque<Queued>) -> V
             break;
         }
 
-        let until_ms = cluster.clock.now_ms()
-            + until.saturating_duration_since(Instant::now()).as_millis() as u64
-            + cluster.clock.drift_ms();
+        let until_ms = cluster.clock.now_ms() + until.saturating_duration_since(Instant::now()).as_millis() as u64;
         let replayed = (first..).zip(&sent).map(|(number, write)| replayed(number, write, until_ms)).collect();
         let mark =
             copy.as_ref().map_or(mark_id(cluster, id.namespace, true), |_| MarkId::of_series(NodeId(0), series));
@@ -147,6 +145,7 @@ fn keep(turn: &Turn<'_>, entries: Vec<Entry>, results: &[Result<Outcome, Error>]
             entry.refusal = Some(Refusal::Condition);
             entry.cause.otherwise_ran = !entry.intent.otherwise.is_empty();
         }
+        turn.outbox.rows.note_additions(&mut batch, &entry);
         turn.outbox.rows.keep(&mut batch, &entry, cluster.clock.latest_ms());
     }
     if !batch.is_empty() {

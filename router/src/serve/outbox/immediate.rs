@@ -23,7 +23,14 @@ pub(super) fn run(rows: &Overlaid<'_>, op: &Op, now_ms: u64) -> Result<(Intent, 
     if op.is_conditional() {
         return Err(unsupported("conditions and transactions need a strong namespace"));
     }
-    let mut run = Run { rows, now_ms, plain: BTreeMap::new(), elements: BTreeMap::new(), changes: Vec::new() };
+    let mut run = Run {
+        rows,
+        now_ms,
+        plain: BTreeMap::new(),
+        elements: BTreeMap::new(),
+        additions: BTreeMap::new(),
+        changes: Vec::new(),
+    };
     let results = op.as_batch().iter().map(|action| run.action(action)).collect::<Result<_, _>>()?;
 
     let intent = match run.changes.is_empty() {
@@ -42,6 +49,8 @@ struct Run<'a> {
     /// The values that earlier actions have changed.
     plain: BTreeMap<Bytes, Option<Record>>,
     elements: BTreeMap<Element, Option<Bytes>>,
+    /// The amounts of their additions with an id.
+    additions: BTreeMap<(Element, Bytes), i64>,
     changes: Vec<Action>,
 }
 
@@ -137,6 +146,12 @@ impl Run<'_> {
                 let keys = self.value_of(element)?.is_some().into();
                 (element, None, ActionResult::Deleted { keys, more: false })
             }
+            // The centre gets the retry as well, because it may refuse the first attempt.
+            TypedAction::AddOnce { element, amount, id, .. } if let Some(first) = self.addition(element, id)? => {
+                duet_typed::check_retry(id, first, *amount)?;
+                let sum = self.value_of(element)?;
+                (element, sum.clone(), found(element, sum.or(Some("0".into()))))
+            }
             TypedAction::Add(element, amount) | TypedAction::AddOnce { element, amount, .. } => {
                 let sum = self.value_of(element)?.map_or(Some(0), |value| number(&value));
                 let why = || format!("{} has no number to which {amount} can be added", quoted(key));
@@ -146,9 +161,18 @@ impl Run<'_> {
             }
             _ => return Err(unsupported("a batch that writes can neither list nor restore elements")),
         };
+        if let TypedAction::AddOnce { amount, id, .. } = action {
+            self.additions.insert((element.clone(), id.clone()), *amount);
+        }
         self.elements.insert(element.clone(), new);
         self.changes.push(Action::Typed(action.clone()));
         Ok(result)
+    }
+
+    /// Returns the amount of an earlier addition with an id.
+    fn addition(&self, element: &Element, id: &Bytes) -> Result<Option<i64>, Fault> {
+        let in_batch = self.additions.get(&(element.clone(), id.clone()));
+        in_batch.map_or_else(|| self.rows.addition(element, id, self.now_ms), |amount| Ok(Some(*amount)))
     }
 
     fn element(&self, element: &Element) -> Result<ActionResult, Fault> {

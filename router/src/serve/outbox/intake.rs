@@ -367,6 +367,9 @@ impl Turn<'_> {
                 outbox.rows.note_certificates(store, &mut batch, &write.certificates).map_err(unknown)?;
         }
         outbox.rows.add(&mut batch, &entry, &effects, &mut totals);
+        if cluster.copy(&outbox.rows.name).is_some() {
+            outbox.rows.note_additions(&mut batch, &entry);
+        }
         if has_terms {
             let continued = self.numbers.issued.as_ref().filter(|series| series.end() + 1 == number);
             let series = continued.map_or(number, |series| *series.start())..=number;

@@ -6,8 +6,8 @@ use std::{cell::RefCell, iter, sync::Arc};
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Answer, BatchResult, Cursor, DataRequest, Entry, EpochId, Error, KeyRange, KeyScan, Listed,
-    Meta, Mode, NamespaceId, Op, Outcome, Record, Resource, ScanLimit, Stamp,
+    Action, ActionResult, Answer, BatchResult, Cursor, DataRequest, Element, Entry, EpochId, Error, KeyRange,
+    KeyScan, Listed, Meta, Mode, NamespaceId, Op, Outcome, Record, Resource, ScanLimit, Stamp,
     deferred::Mark,
     limits, next_key,
     portion::PAGE_BYTES,
@@ -172,6 +172,11 @@ impl<'a> Overlaid<'a> {
             }
         }
         Ok((found, false))
+    }
+
+    /// Returns the amount of the site's own addition with an id.
+    pub(super) fn addition(&self, element: &Element, id: &Bytes, now_ms: u64) -> Result<Option<i64>, Fault> {
+        Ok(self.outbox.rows.addition(self.store, element, id, now_ms)?)
     }
 
     fn at(outbox: &'a Outbox, store: &'a dyn View, id: EpochId, mark: u64, now_ms: Option<u64>) -> Self {

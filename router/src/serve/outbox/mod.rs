@@ -8,10 +8,12 @@
 //! | `draft` | turns a write into an entry, with what the node has seen |
 //! | `overlay`, `lists`, `watches` | the values of the replica, with the waiting writes on top |
 //! | `tickets` | lists the entries, tells their fates, and dismisses them |
+//! | `dismissals` | tells a site of the dismissals at its centre |
 //! | `replay` | runs the waiting writes when there is a quorum |
 //! | `second_runs` | brings back the writes of a site that its centre has lost |
 //! | `rows` | the rows on the disk, which outlive replicas and namespaces |
 
+mod dismissals;
 mod draft;
 mod fresh;
 mod immediate;
@@ -92,6 +94,7 @@ struct Outbox {
     has_queued: Notify,
     /// The last time at which the replay has made progress, and its last obstacle. `None` while it has nothing to do, or no link.
     stall: Mutex<Option<(Instant, String)>>,
+    asked_for_dismissals: tokio::sync::Mutex<Option<Instant>>,
 }
 
 /// The state from which new writes get their numbers.
@@ -165,6 +168,7 @@ impl Outboxes {
                 queue: Mutex::default(),
                 has_queued: Notify::new(),
                 stall: Mutex::default(),
+                asked_for_dismissals: Default::default(),
             });
             self.new.lock().push(outbox.clone());
             self.wake.notify_one();

@@ -67,7 +67,7 @@ pub(crate) async fn run(serving: &Serving) -> Error {
     loop {
         draining.extend(std::mem::take(&mut *serving.outboxes.new.lock()).into_iter().map(|outbox| async move {
             let cluster = &*serving.cluster;
-            join3(drain(cluster, &outbox), intake::serve(serving, &outbox), outbox.forget_kept(cluster)).await;
+            join3(drain(cluster, &outbox), intake::serve(serving, &outbox), outbox.clean_up(cluster)).await;
         }));
         tokio::select! {
             biased;
@@ -518,9 +518,8 @@ impl Drain<'_> {
     pub(super) async fn refuse(&self, refused: Vec<(Entry, Option<Refusal>)>, is_marked: bool) -> Result<(), Error> {
         let me = self.cluster.config.me;
         if let Some(record) = self.record() {
-            let copy = |(entry, refusal): &(Entry, _)| {
-                (entry.number, Some(Entry { refusal: *refusal, ..entry.clone() }.listed(me)))
-            };
+            let copy =
+                |(entry, refusal): &(Entry, _)| tickets::copy_of(Entry { refusal: *refusal, ..entry.clone() }, me);
             let copies = refused.iter().filter(|(entry, _)| entry.terms.is_some()).map(copy).collect();
             tickets::send_copies(self.cluster, &self.outbox.rows.name, &record, me, copies).await?;
         }

@@ -6,6 +6,7 @@
 //!   outbox/ a · name · session · sequence                   the number of the entry with this attempt
 //!   outbox/ p · name · session · sequence                   a note: this attempt may be in the log
 //!   outbox/ m · name · session · sequence                   at a site, a note: what has become of this attempt
+//!   outbox/ n · name · receipt                              at a site, a note: an addition had this id
 //!   outbox/ k · name · id · epoch · target · number         the effect of the waiting entries on a key or an element
 //!   outbox/ r · name                                        the last number that a fresh write may have
 //!   outbox/ i · name · number                               the last ticket of the series that begins with this one
@@ -20,11 +21,11 @@ use std::ops::RangeInclusive;
 
 use bytes::{BufMut, Bytes};
 use duet_proto::{
-    Action, Condition, Epoch, EpochId, KeyRange, Lifetime, NamespaceId, NamespaceName, NodeId, Requester, SessionId,
-    TypedAction, Who, WriteId,
+    Action, Condition, Element, Epoch, EpochId, KeyRange, Lifetime, NamespaceId, NamespaceName, NodeId, Requester,
+    SessionId, TypedAction, Who, WriteId,
     deferred::{Cause, DeferredWrite, Intent, Refusal, Terms, Ticket},
     enrolment::Fingerprint,
-    escape, frame,
+    escape, frame, limits,
     sites::Series,
     unescape,
 };
@@ -40,6 +41,7 @@ const ENTRY: u8 = b'e';
 const ATTEMPT: u8 = b'a';
 const PROPOSED: u8 = b'p';
 const NOTED: u8 = b'm';
+const COUNTED: u8 = b'n';
 const EFFECT: u8 = b'k';
 const RESERVED: u8 = b'r';
 const ISSUED: u8 = b'i';
@@ -107,6 +109,15 @@ impl Entry {
         let mut write = DeferredWrite::new(ticket, user, self.deferred_ms, self.intent, self.refusal);
         write.cause = self.cause;
         write
+    }
+
+    /// Returns the part that has run, or that the node expects to run.
+    pub(super) fn shown_changes(&self) -> &[Action] {
+        match self.refusal {
+            None if self.terms.as_ref().is_none_or(|terms| terms.failed.is_none()) => &self.intent.changes,
+            Some(_) if !self.cause.otherwise_ran => &[],
+            _ => &self.intent.otherwise,
+        }
     }
 
     /// Returns all targets on which it may have an effect.
@@ -215,7 +226,7 @@ pub(super) fn all_totals(store: &dyn View) -> Result<Vec<(NamespaceName, Totals)
 
 /// Deletes the notes of attempts that were made before a time.
 pub(super) fn forget_proposals(store: &dyn View, before_ms: u64, batch: &mut Batch) -> Result<(), StoreError> {
-    for (from, to) in [PROPOSED, NOTED].map(|kind| layout::prefix_range(prefix(kind))) {
+    for (from, to) in [PROPOSED, NOTED, COUNTED].map(|kind| layout::prefix_range(prefix(kind))) {
         for row in store.scan(Family::Node, &from, Some(&to))? {
             let (key, value) = row?;
             let noted_ms =
@@ -464,6 +475,30 @@ impl Rows {
         Ok(get::<(u64, Attempt)>(store, &self.attempt_key(NOTED, id))?.map(|(_, attempt)| attempt))
     }
 
+    /// Notes the ids in the changes of a site's entry. Its copy has no receipts.
+    pub(super) fn note_additions(&self, batch: &mut Batch, entry: &Entry) {
+        for change in entry.shown_changes() {
+            if let Action::Typed(TypedAction::AddOnce { element, amount, id, .. }) = change {
+                put(batch, self.addition_key(element, id), &(entry.deferred_ms, entry.number, amount));
+            }
+        }
+    }
+
+    /// Returns the amount of an addition whose id the centre knows, or will know.
+    pub(super) fn addition(
+        &self,
+        store: &dyn View,
+        element: &Element,
+        id: &Bytes,
+        now_ms: u64,
+    ) -> Result<Option<i64>, StoreError> {
+        let Some((noted_ms, number, amount)) = get::<(u64, u64, i64)>(store, &self.addition_key(element, id))? else {
+            return Ok(None);
+        };
+        let is_recent = now_ms < noted_ms.saturating_add(limits::ADDITION_ID_MS);
+        Ok(self.entry(store, number)?.map_or(is_recent, |entry| entry.refusal.is_none()).then_some(amount))
+    }
+
     // Certificates.
 
     /// Keeps the certificates of a client for its waiting entries, and returns their name.
@@ -592,6 +627,10 @@ impl Rows {
         let mut key = self.prefix(kind);
         key.put_u64(number);
         key.into()
+    }
+
+    fn addition_key(&self, element: &Element, id: &Bytes) -> Bytes {
+        [&self.prefix(COUNTED)[..], &Target::Receipt(element.clone(), id.clone()).bytes()].concat().into()
     }
 
     fn certificates_key(&self, name: Fingerprint) -> Bytes {

@@ -42,12 +42,7 @@ pub(super) struct Rewritten(BTreeMap<(Bytes, u64), Option<Bytes>>);
 
 impl Rewritten {
     fn note(&mut self, entry: &Entry) {
-        let changes = match entry.refusal {
-            None => &entry.intent.changes[..],
-            Some(_) if entry.cause.otherwise_ran => &entry.intent.otherwise,
-            Some(_) => &[],
-        };
-        for change in changes {
+        for change in entry.shown_changes() {
             match change {
                 Action::Put { key, value, .. } => self.0.insert((key.clone(), entry.number), Some(value.clone())),
                 Action::Delete { range, .. } => self.0.insert((range.start.clone(), entry.number), None),
@@ -92,18 +87,19 @@ impl Outbox {
         Ok(())
     }
 
-    /// Deletes the kept writes that are too old or too many. Never ends.
-    pub(super) async fn forget_kept(&self, cluster: &Cluster) {
+    /// At a site, deletes the kept writes that are too old or too many, and the refusals that the centre has dismissed. Never ends.
+    pub(super) async fn clean_up(&self, cluster: &Cluster) {
         let _ = self.progress.subscribe().wait_for(|progress| progress.history.is_some()).await;
         loop {
             sleep(CLEAN_UP).await;
-            if let Err(error) = self.forget_kept_once(cluster).await {
+            self.learn_dismissals(cluster).await;
+            if let Err(error) = self.forget_kept(cluster).await {
                 tracing::warn!(namespace = %self.rows.name, %error, "cannot delete the old writes of an outbox");
             }
         }
     }
 
-    async fn forget_kept_once(&self, cluster: &Cluster) -> Result<(), Error> {
+    async fn forget_kept(&self, cluster: &Cluster) -> Result<(), Error> {
         let has_contact = |copy: &SiteCopy| copy.known().confirmed.is_some_and(|at| at.elapsed() < CLEAN_UP);
         if self.is_in_doubt(cluster) || cluster.copy(&self.rows.name).is_some_and(|copy| !has_contact(&copy)) {
             return Ok(());
@@ -203,7 +199,7 @@ impl Drain<'_> {
         let refused = lost.iter().filter(|entry| entry.refusal.is_some());
         let listed =
             refused.filter_map(|entry| outbox.rows.entry(&**cluster.strong.store(), entry.number).transpose());
-        let copies = listed.map_ok(|entry| (entry.number, Some(entry.listed(me))));
+        let copies = listed.map_ok(|entry| tickets::copy_of(entry, me));
         let copies = copies.try_collect().map_err(|error: StoreError| error.at(me))?;
         let Some(record) = self.record() else { return Ok(()) };
         tickets::send_copies(cluster, &outbox.rows.name, &record, me, copies).await

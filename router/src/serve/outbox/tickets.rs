@@ -14,6 +14,7 @@ use duet_proto::{
     },
     frame,
     portion::{PAGE_BYTES, Portion},
+    sites::is_site,
 };
 use duet_store::{Batch, StoreError, View};
 use duet_typed::{Rows as _, Stored};
@@ -21,7 +22,7 @@ use itertools::Itertools;
 
 use super::{
     Outbox, knows_terms, mark_id, replay,
-    rows::{self, Departure, Rows},
+    rows::{self, Departure, Entry, Rows},
 };
 use crate::{
     catalog::NamespaceRecord,
@@ -46,6 +47,9 @@ pub(crate) async fn answer(
         return Err(Error::Unavailable { node: me, why: format!("it has no replica of {name}") });
     }
     let tickets = Tickets { node, outbox: serving.outboxes.get(name).filter(|_| node == me), record };
+    if let Some(outbox) = &tickets.outbox {
+        outbox.learn_dismissals(cluster).await;
+    }
     let read = async |request| {
         let tickets = tickets.clone();
         let page = engines::off_thread(cluster, move |strong| Ok(tickets.read(&*strong.store().snapshot(), request)));
@@ -97,19 +101,22 @@ pub(crate) fn read_all<E: From<StoreError>>(
     Ok(())
 }
 
+/// Returns the number and the copy of a refused entry.
+pub(super) fn copy_of(entry: Entry, node: NodeId) -> (u64, Option<Bytes>) {
+    (entry.number, Some(frame::encode(&DetailedPage::from(OutboxPage::of(vec![entry.listed(node)])))))
+}
+
 /// Stores or deletes the copies of refusals.
 pub(super) async fn send_copies(
     cluster: &Cluster,
     name: &NamespaceName,
     record: &NamespaceRecord,
     node: NodeId,
-    copies: Vec<(u64, Option<DeferredWrite>)>,
+    copies: Vec<(u64, Option<Bytes>)>,
 ) -> Result<(), Error> {
     if copies.is_empty() || !knows_terms(cluster) {
         return Ok(());
     }
-    let encode = |write| frame::encode(&DetailedPage::from(OutboxPage::of(vec![write])));
-    let copies = Vec::from_iter(copies.into_iter().map(|(number, write)| (number, write.map(encode))));
     let copy = cluster.copy(name);
     let id = copy.as_ref().map_or(Ok(record.id), |copy| copy.origin())?;
 
@@ -247,7 +254,8 @@ impl Tickets {
         let fault = |error: StoreError| error.at(cluster.config.me);
         let store = &**cluster.strong.store();
         if let Some(record) = &self.record {
-            let copies = writes.iter().map(|write| (write.ticket.number, None)).collect();
+            let stub = (was_run_again && is_site(self.node)).then_some(crate::serve::sites::DISMISSED_AS_RUN);
+            let copies = writes.iter().map(|write| (write.ticket.number, stub.clone())).collect();
             send_copies(cluster, name, record, self.node, copies).await?;
         }
 

@@ -63,27 +63,23 @@ impl Drop for Turn<'_> {
     }
 }
 
-/// Runs the first writes of a replay, for half of the time that is left. Returns the new mark.
+/// Runs the first writes of a replay, for half of the time that is left. Returns the new mark. The old one has the version `marked_at`.
 pub(super) async fn run(
     serving: &Serving,
     name: &NamespaceName,
     record: &NamespaceRecord,
     replay: Replay,
+    marked_at: Stamp,
     deadline: Instant,
 ) -> Result<Mark, Error> {
     let until = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
-    let mut key = Mark::key_of_member(replay.mark, replay.node, serving.cluster.config.me);
-    planted_bug!(
-        serving.cluster,
-        OneMarkForAllMembers,
-        key = Mark::key_of_member(replay.mark, replay.node, NodeId(0))
-    );
-    let member = Member { serving, name, record, key, deadline };
+    let member = Member { serving, name, record, replay: &replay, deadline };
 
     let mut mark = Mark { number: replay.after, ..Mark::default() };
+    let mut repeated = Repeated { until: marked_at, keys: BTreeSet::new() };
     for write in &replay.writes {
         loop {
-            if let Some(after) = member.write(&replay, write, &mark).await? {
+            if let Some(after) = member.write(write, &mark, &mut repeated).await? {
                 mark = after;
                 break;
             }
@@ -104,23 +100,32 @@ pub(super) async fn write_again(
     mark: &Mark,
     deadline: Instant,
 ) -> Result<(), Error> {
-    let key = Mark::key_of_member(replay.mark, replay.node, serving.cluster.config.me);
-    Member { serving, name, record, key, deadline }.write_mark(mark).await
+    Member { serving, name, record, replay, deadline }.write_mark(mark).await
+}
+
+/// The values that repetitions may have left: those up to the mark before a replay, and those of the keys that it has changed.
+struct Repeated {
+    until: Stamp,
+    keys: BTreeSet<Bytes>,
 }
 
 struct Member<'a> {
     serving: &'a Serving,
     name: &'a NamespaceName,
     record: &'a NamespaceRecord,
-    /// The key of this member's mark.
-    key: Bytes,
+    replay: &'a Replay,
     deadline: Instant,
 }
 
 impl Member<'_> {
     /// Runs or refuses a write, and returns the mark after it. `None` means that a value has changed since its judgement.
-    async fn write(&self, replay: &Replay, write: &ReplayedWrite, before: &Mark) -> Result<Option<Mark>, Error> {
-        let Member { serving, name, record, deadline, .. } = *self;
+    async fn write(
+        &self,
+        write: &ReplayedWrite,
+        before: &Mark,
+        repeated: &mut Repeated,
+    ) -> Result<Option<Mark>, Error> {
+        let Member { serving, name, record, replay, deadline } = *self;
         let cluster = &*serving.cluster;
         let id = EpochId { namespace: record.id, epoch: record.epoch };
         let (plan, refused) = {
@@ -129,7 +134,7 @@ impl Member<'_> {
             let now =
                 Stamp { epoch: id.epoch, hlc: Hlc::from_millis(cluster.clock.now_ms()), node: cluster.config.me };
             let judge = Judge { cluster, rows: &Stored::new(&*view, id.namespace), now };
-            judge.write_once(replay, write).map_err(|fault| error_of(cluster, fault))?
+            judge.write_once(replay, write, repeated).map_err(|fault| error_of(cluster, fault))?
         };
 
         // The store's log is ordered, so the list has a loser before the write has replaced it.
@@ -142,9 +147,10 @@ impl Member<'_> {
 
         let mark = after(before, write.number, refused);
         let is_plain = plan.changes.is_empty();
+        repeated.keys.extend(plan.changes.iter().filter_map(key_of).cloned());
         let then = plan.changes.len() as u32 + 1;
         let head = Action::If { conditions: plan.judged, at_start: false, then, otherwise: 0 };
-        let mut request = batch(name, id, [vec![head], plan.changes, vec![self.put(&mark)]].concat());
+        let mut request = batch(name, id, [vec![head], plan.changes, vec![self.put(&mark)?]].concat());
         request.options.compares_locally = true;
 
         // No quota may refuse a mark.
@@ -155,8 +161,15 @@ impl Member<'_> {
         match answer.map(|answer| answer.outcome) {
             Ok(Outcome::Batch(done)) if done.results.first() == Some(&ActionResult::If { held: false }) => Ok(None),
             Ok(_) => Ok(Some(mark)),
-            Err(Error::QuotaExceeded { .. }) => {
-                let mark = after(before, write.number, Some((Refusal::Quota, Cause::default())));
+            // A write that can never run must not hold up the later ones.
+            Err(
+                error @ (Error::QuotaExceeded { .. }
+                | Error::InvalidRequest { .. }
+                | Error::WrongType { .. }
+                | Error::TooLarge { .. }),
+            ) if !is_plain => {
+                let refusal = if let Error::QuotaExceeded { .. } = error { Refusal::Quota } else { Refusal::Invalid };
+                let mark = after(before, write.number, Some((refusal, Cause::default())));
                 self.write_mark(&mark).await.map(|()| Some(mark))
             }
             Err(error) => Err(error),
@@ -165,12 +178,28 @@ impl Member<'_> {
 
     async fn write_mark(&self, mark: &Mark) -> Result<(), Error> {
         let Member { serving, name, record, deadline, .. } = *self;
-        let request = batch(name, EpochId { namespace: record.id, epoch: record.epoch }, vec![self.put(mark)]);
+        let request = batch(name, EpochId { namespace: record.id, epoch: record.epoch }, vec![self.put(mark)?]);
         engines::call(&serving.cluster, record, request.into(), deadline).await.map(drop)
     }
 
-    fn put(&self, mark: &Mark) -> Action {
-        Action::Put { key: self.key.clone(), value: mark.value(), lifetime: Lifetime::Unlimited }
+    /// Returns the put of a mark. One that is behind gets a second record, because this member's first one may be the highest.
+    fn put(&self, mark: &Mark) -> Result<Action, Error> {
+        let Member { serving, record, replay, .. } = *self;
+        let cluster = &*serving.cluster;
+        let marks = marks::read(&Stored::new(&**cluster.strong.store(), record.id), replay.mark, replay.node);
+        let is_behind = mark.number < marks.map_err(|fault| error_of(cluster, fault))?.highest.number;
+        let mut member = NodeId(cluster.config.me.0 | u32::from(is_behind) << 31);
+        planted_bug!(cluster, OneMarkForAllMembers, member = NodeId(0));
+        let key = Mark::key_of_member(replay.mark, replay.node, member);
+        Ok(Action::Put { key, value: mark.value(), lifetime: Lifetime::Unlimited })
+    }
+}
+
+fn key_of(change: &Action) -> Option<&Bytes> {
+    match change {
+        Action::Put { key, .. } | Action::Delete { range: KeyRange { start: key, .. }, .. } => Some(key),
+        Action::Typed(action) => Some(action.key()),
+        _ => None,
     }
 }
 
@@ -200,7 +229,12 @@ struct Judge<'a> {
 
 impl Judge<'_> {
     /// The writes of another member can arrive in the middle of a replay, so each write reads the marks again.
-    fn write_once(&self, replay: &Replay, write: &ReplayedWrite) -> Result<(Plan, Option<Refused>), Fault> {
+    fn write_once(
+        &self,
+        replay: &Replay,
+        write: &ReplayedWrite,
+        repeated: &Repeated,
+    ) -> Result<(Plan, Option<Refused>), Fault> {
         let Marks { highest, highest_at, latest_at, .. } = marks::read(self.rows, replay.mark, replay.node)?;
         if write.number > highest.number {
             return self.write(write);
@@ -222,8 +256,14 @@ impl Judge<'_> {
                 }
                 _ => None,
             };
-            // Each repeated write has left a mark. A later version is that of another client.
-            if written_at.is_some_and(|at| highest_at < at && at <= latest_at) {
+            // Each repeated write has left a mark. A later version is that of another client, and so is the value of a key that
+            // no waiting write had replaced.
+            let until = if key_of(change).is_some_and(|key| repeated.keys.contains(key)) {
+                latest_at
+            } else {
+                repeated.until
+            };
+            if seen.version == Stamp::default() && written_at.is_some_and(|at| highest_at < at && at <= until) {
                 self.add(&mut plan, change, seen, None)?;
             }
         }
@@ -294,6 +334,11 @@ impl Judge<'_> {
             Action::Typed(TypedAction::Put(element, _)) => {
                 duet_typed::read(self.rows, &TypedAction::Get(element.clone())).map(drop)
             }
+            Action::Typed(TypedAction::AddOnce { element, amount, id, .. })
+                if let Some((_, first)) = duet_typed::last_run(self.rows, element, id)? =>
+            {
+                duet_typed::check_retry(id, first, *amount)
+            }
             Action::Typed(TypedAction::Add(element, amount) | TypedAction::AddOnce { element, amount, .. }) => {
                 duet_typed::read(self.rows, &TypedAction::Get(element.clone()))?;
                 let sum = duet_typed::get(self.rows, element)?.map_or(Some(0), |item| number(&item.value));
@@ -355,7 +400,9 @@ impl Judge<'_> {
         if !may_run {
             let is_older =
                 |loser: &ConflictWrite| written_ms.is_some_and(|ms| loser.stamp.hlc.millis() < ms.min(now_ms));
-            let Some(loser) = present.filter(is_older) else { return Ok(false) };
+            // The other value of a counter may contain additions, which must count.
+            let is_counter = element.is_some_and(|element| element.kind == Kind::Counter);
+            let Some(loser) = present.filter(is_older).filter(|_| !is_counter) else { return Ok(false) };
             let mut winner = loser.clone();
             (winner.stamp, winner.value, winner.deadline_ms) = (self.now, new.cloned(), None);
             plan.conflicts.push(new_conflict(key.clone(), ConflictCause::Concurrent, loser, winner, now_ms));

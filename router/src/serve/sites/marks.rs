@@ -7,8 +7,19 @@ use duet_proto::{
         Cause, DetailedPage, Handling, Mark, MarkId, OutboxPage, Refusal, Replay, Ticket, refusal_key, refusal_keys,
     },
     frame, limits,
+    portion::Portion,
+    sites::Dismissals,
 };
-use duet_typed::{Fault, Rows};
+use duet_typed::{Fault, Rows, Stored};
+use tokio::time::Instant;
+
+use super::{Moment, barrier};
+use crate::serve::{Serving, storage};
+
+/// The copy with which a node of the centre dismisses a write that a client has run again.
+pub(crate) const DISMISSED_AS_RUN: Bytes = Bytes::new();
+/// The dismissals in one answer.
+const DISMISSALS: Portion = Portion::new("dismissals of a site", 10_000, 1);
 
 /// The marks of one series.
 #[derive(Default)]
@@ -52,9 +63,7 @@ pub(super) fn add_refusals(rows: &dyn Rows, replay: &Replay, mark: &mut Mark) ->
     let known = std::collections::BTreeSet::from_iter(mark.refused.iter().map(|(number, _)| *number));
     for row in rows.range(&range)? {
         let (key, record) = row?;
-        let number =
-            key.strip_suffix(&[u8::MAX]).and_then(<[u8]>::last_chunk).map(|bytes| u64::from_be_bytes(*bytes));
-        if let Some((number, (refusal, cause))) = number.zip(record.live().and_then(reason))
+        if let Some((number, (refusal, cause))) = number_of(&key).zip(record.live().and_then(reason))
             && !known.contains(&number)
         {
             mark.refused.push((number, refusal));
@@ -73,14 +82,44 @@ pub(super) fn refusal_of(rows: &dyn Rows, highest: &Mark, ticket: Ticket) -> Res
     }
 }
 
-/// Returns whether the copy of a refusal has only its reason. A dismissal leaves that, and so does a site beyond its quota.
+/// Returns the first dismissed refusals of a site, each with whether its write was run again.
+pub(crate) async fn dismissals(
+    serving: &Serving,
+    asked: &Dismissals,
+    deadline: Instant,
+) -> Result<Vec<(u64, bool)>, Error> {
+    let Moment { record, view, .. } = Moment::after(serving, &barrier(&asked.namespace), deadline).await?;
+    let range = refusal_keys(Ticket { node: asked.site, number: asked.from }, asked.site);
+    let id = record.id;
+    let read = move || -> Result<_, Fault> {
+        let mut dismissed = Vec::new();
+        for row in Stored::new(&*view, id).range(&range)? {
+            let (key, record) = row?;
+            if let Some([_, has_run]) = record.live().map(|copy| &copy[..]) {
+                dismissed.extend(number_of(&key).map(|number| (number, *has_run > 0)));
+            }
+            if dismissed.len() == DISMISSALS.get() {
+                break;
+            }
+        }
+        Ok(dismissed)
+    };
+    storage::long_read(serving, id, move |_| Ok(read()?)).await
+}
+
+fn number_of(key: &[u8]) -> Option<u64> {
+    key.strip_suffix(&[u8::MAX]).and_then(<[u8]>::last_chunk).map(|bytes| u64::from_be_bytes(*bytes))
+}
+
+/// Returns whether the copy of a refusal has only its reason. A site beyond its quota leaves that. A dismissal adds a byte: whether
+/// the write was run again.
 pub(crate) fn is_stub(copy: &[u8]) -> bool {
-    copy.len() == 1
+    (1..=2).contains(&copy.len())
 }
 
 fn reason(copy: &Bytes) -> Option<(Refusal, Cause)> {
     if is_stub(copy) {
-        return Some((frame::decode(copy).ok()?, Cause::default()));
+        return Some((frame::decode(&copy.slice(..1)).ok()?, Cause::default()));
     }
     let write = OutboxPage::from(frame::decode::<DetailedPage>(copy).ok()?).writes.pop()?;
     Some((write.refusal?, write.cause))
@@ -102,12 +141,16 @@ pub(super) fn fit_copies(rows: &dyn Rows, replay: &mut Replay) -> Result<(), Fau
         let Handling::Copy(new) = write.handling else { continue };
         let key = refusal_key(Ticket { node: site, number: write.number });
         let old = rows.get(&key)?.and_then(|record| record.live().cloned());
-        let stub = |copy: Option<&Bytes>| copy.and_then(reason).map(|(refusal, _)| frame::encode(&refusal));
+        let dismissed =
+            |has_run| old.as_ref().and_then(reason).map(|(refusal, _)| frame::encode(&(refusal, has_run)));
         let copy = match new {
-            None => stub(old.as_ref()),
+            None => dismissed(false),
+            Some(new) if new == DISMISSED_AS_RUN => dismissed(true),
             // A site whose disk has gone back must not undo a dismissal.
             Some(_) if old.is_some() || used > 2 * limits::SITE_REFUSAL_BYTES => None,
-            Some(new) if used + new.len() > limits::SITE_REFUSAL_BYTES => stub(Some(&new)),
+            Some(new) if used + new.len() > limits::SITE_REFUSAL_BYTES => {
+                reason(&new).map(|(refusal, _)| frame::encode(&refusal))
+            }
             new => new,
         };
         if let Some(copy) = copy {

@@ -40,7 +40,7 @@ pub(crate) async fn replay(
     if is_fresh && record.mode == Mode::Eventual {
         return Err(Error::EpochChanged { namespace: name.clone(), epoch: record.epoch, mode: record.mode });
     }
-    let Marks { logged, highest, latest, .. } =
+    let Marks { logged, highest, latest, latest_at, .. } =
         marks::read(&Stored::new(&*view, record.id), replay.mark, replay.node).map_err(fault)?;
     let mut mark = if record.mode == Mode::Eventual { latest } else { highest };
     planted_bug!(
@@ -62,7 +62,7 @@ pub(crate) async fn replay(
         }
 
         let ran = if record.mode == Mode::Eventual {
-            eventual::run(serving, name, &record, replay, deadline).await?
+            eventual::run(serving, name, &record, replay, latest_at, deadline).await?
         } else {
             see_earlier_epochs(&mut replay, record.epoch);
             let request = Replay { after: logged, ..replay }.into_request(name.clone(), record.id);

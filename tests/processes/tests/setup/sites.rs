@@ -79,6 +79,48 @@ fn a_site_joins_through_a_tunnel_works_offline_and_is_removed() -> Result<()> {
 }
 
 #[test]
+fn the_commands_for_data_and_backups_know_the_copies_of_a_site() -> Result<()> {
+    let [mut office, mut shop] = [Machine::new()?, Machine::new()?];
+    office.set_up("duetd init $LOOPBACK")?;
+    office.run("duet ns create stock; duet ns create carts --mode eventual; duet put carts price 5")?;
+    office.run("duet add carts tea 1 --id first; duet snapshot save all.snap; echo secret-word | duet user add boss --password")?;
+    office.fails("duet site invite boss", "boss is a user")?;
+    shop.set_up(&(office.run("duet site invite shop-1 --grant stock --grant carts")? + " $LOOPBACK"))?;
+    office.fails("echo secret-word | duet user add shop-1 --password", "shop-1 is a site")?;
+    shop.await_output("duet scan stock --local; duet get carts price", "5")?;
+    shop.await_output("duet ns show carts --json | grep -c eventual; duet status >&2", "1")?;
+    shop.fails("duet ns switch carts --to strong --yes", "change it at the centre")?;
+
+    // Only its own namespaces are the site's to save and to restore.
+    let restore = format!("duet snapshot restore {} stock --replace", office.path("all.snap").display());
+    shop.fails(&restore, "change it at the centre")?;
+    shop.fails("duet snapshot save own.snap carts", "carts is a copy")?;
+    shop.run("duet ns create own; duet snapshot save own.snap; duet snapshot restore own.snap --replace")?;
+    ensure!(shop.run("duet backup saved >&2; ls saved | grep jsonl")? == "own.jsonl");
+    ensure!(shop.run("duet export stock stock.jsonl >&2; duet export carts - | wc -l")? == "2");
+
+    // An export has the writes that wait, and says that it may lack others.
+    office.kill();
+    shop.await_link(false)?;
+    ensure!(shop.run("for _ in 1 2 3; do duet add carts cake 5 --id mine; done")? == "5\n5\n5");
+    shop.fails("duet add carts cake 6 --id mine", "was used to add 5")?;
+    shop.fails("duet export stock stock.jsonl --timeout 1s", "needs its link to the centre")?;
+    shop.fails("duet export carts carts.jsonl --timeout 1s", "may lack writes")?;
+    shop.run("grep cake carts.jsonl.incomplete")?;
+
+    // None of these writes may undo what the office does meanwhile, or hold up the last one.
+    shop.kill();
+    office.start()?;
+    office.run("duet put carts price 6; duet add carts tea 2")?;
+    office.kill();
+    shop.start()?;
+    shop.run("duet expire carts price 1h; duet put carts tea 100 --counter; duet add carts tea 7 --id first")?;
+    shop.run("duet put carts last 1")?;
+    office.start()?;
+    office.await_output("duet scan carts", "cake\t5\nlast\t1\nprice\t6\ntea\t3")
+}
+
+#[test]
 #[ignore = "make test-all: takes long"]
 fn a_site_renews_its_certificate_also_after_its_expiry() -> Result<()> {
     let [mut office, mut shop] = [Machine::new()?, Machine::new()?];

@@ -51,7 +51,12 @@ pub fn run_site_marks(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         shop.machine.crash()?;
         office.run.world.crash(2);
         office.run.world.heal().await?;
-        sleep(2 * NOTICE).await;
+        for node in 1..=3 {
+            let (member, last) = (office.carts.on(NodeId(node)).session(false), format!("shop-1/note/{}", NOTES - 1));
+            until(async || check(member.get(last.clone()).await.map_err(text)?.is_some(), "a member lacks a note"))
+                .await?;
+        }
+        sleep(NOTICE).await;
 
         // The office works the notes off.
         let notes = KeyRange::prefix("shop-1/note/");
@@ -171,7 +176,16 @@ async fn forget_a_refusal(office: &Office, shop: &mut Shop) -> Result<(), String
     is_refused(&stock, ticket, Refusal::Condition).await?;
     let central = until(async || office.stock.deferred().all().await.map_err(text)).await?;
     let users = Vec::from_iter(central.iter().map(|write| write.user.as_deref()));
-    check(users == [Some("shop-1/till")], &format!("the office lists refusals of {users:?}"))
+    check(users == [Some("shop-1/till")], &format!("the office lists refusals of {users:?}"))?;
+
+    // The office runs the sale again, so the shop must not.
+    office.stock.counter("tart").set(5).await.map_err(text)?;
+    let listed = stock.deferred_write(ticket).await.map_err(text)?.ok_or("the shop lists no refusal")?;
+    office.stock.run_again(&central[0]).await.map_err(text)?;
+    drop(stock.run_again(&listed).await);
+    sleep(NOTICE).await;
+    has_count(&office.stock, "tart", Some(4)).await?;
+    check(matches!(stock.fate(ticket).await, Ok(Some(Fate::Booked))), "a site lists a write that the office has run")
 }
 
 /// Two starts with the same disk and the same random numbers are like one process that resumes from an image of its memory.

@@ -1,0 +1,65 @@
+//! A site learns which of its refusals an operator has dismissed at the centre. Otherwise a second operator would run them again.
+
+use std::time::Duration;
+
+use duet_proto::{
+    Error, NodeId, Query, Request, Response,
+    sites::{Dismissals, SiteAnswer, SiteRequest},
+};
+use duet_store::{Batch, StoreError};
+use tokio::time::Instant;
+
+use super::{Outbox, rows::Departure};
+use crate::cluster::{Cluster, copies::SiteCopy};
+
+/// The time for an answer, and the least time between two questions.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+impl Outbox {
+    /// Asks the centre, if there is a link and a refusal.
+    pub(super) async fn learn_dismissals(&self, cluster: &Cluster) {
+        let Some(copy) = cluster.copy(&self.rows.name).filter(|copy| copy.uplink.is_up()) else { return };
+        let mut asked = self.asked_for_dismissals.lock().await;
+        if self.totals().refused == 0 || asked.is_some_and(|asked| asked.elapsed() < PATIENCE) {
+            return;
+        }
+        if let Err(error) = self.ask_for_dismissals(cluster, &copy).await {
+            tracing::debug!(namespace = %copy.name, %error, "the centre has not told its dismissals");
+        }
+        *asked = Some(Instant::now());
+    }
+
+    async fn ask_for_dismissals(&self, cluster: &Cluster, copy: &SiteCopy) -> Result<(), Error> {
+        let fault = |error: StoreError| error.at(cluster.config.me);
+        let first = self.rows.entries(&**cluster.strong.store(), 0).and_then(|mut all| all.next().transpose());
+        let mut next = first.map_err(fault)?.map(|entry| entry.number);
+        while let Some(from) = next {
+            let asked = SiteRequest::Dismissals(Dismissals { namespace: copy.name.clone(), site: NodeId(0), from });
+            let dismissed = match copy.uplink.call(Request::Query(Query::Site(asked.into())), PATIENCE).await {
+                Ok(Response::Site(ref answer)) if let SiteAnswer::Dismissed(dismissed) = &**answer => {
+                    dismissed.clone()
+                }
+                Ok(Response::Error(error)) => return Err(error),
+                _ => return Err(copy.without_link()),
+            };
+            next = dismissed.last().and_then(|(last, _)| last.checked_add(1));
+            self.delete_refused(cluster, dismissed).await.map_err(fault)?;
+        }
+        Ok(())
+    }
+
+    async fn delete_refused(&self, cluster: &Cluster, dismissed: Vec<(u64, bool)>) -> Result<(), StoreError> {
+        let _turn = self.turn.lock().await;
+        let mut batch = Batch::new();
+        let mut totals = self.totals();
+        for (number, has_run) in dismissed {
+            if let Some(entry) = self.rows.entry(&**cluster.strong.store(), number)?.filter(|it| it.refusal.is_some())
+            {
+                self.rows.delete(&mut batch, &entry, &mut totals);
+                let departure = Departure::new(&entry.intent, entry.deferred_ms, entry.namespace, has_run);
+                self.rows.note_departure(&mut batch, number, &departure);
+            }
+        }
+        if batch.is_empty() { Ok(()) } else { self.write(cluster, batch, totals) }
+    }
+}
