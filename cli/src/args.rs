@@ -123,7 +123,7 @@ pub(crate) enum Command {
     Backup(Backup),
     /// Create the namespaces of a backup and import their records
     Restore(Restore),
-    /// Save, verify or restore the exact state of the cluster, in one file
+    /// Save, verify or restore the data and settings of the cluster, in one file
     #[command(subcommand)]
     Snapshot(Snapshot),
     /// Continue without nodes that are lost for good, even if they were the majority
@@ -215,10 +215,10 @@ pub(crate) enum Command {
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Status {
-    /// Show every replica [default: unless the output is a terminal]
+    /// Show every replica with its term and digest, and the catalog
     #[arg(long, conflicts_with = "brief")]
     pub(crate) all: bool,
-    /// Show a summary that fits a screen, with the problems first [default: on a terminal]
+    /// Show only the verdict, and what to do
     #[arg(long)]
     pub(crate) brief: bool,
 }
@@ -431,7 +431,7 @@ pub(crate) struct Scan {
     /// Print only the number of keys
     #[arg(long, conflicts_with_all = ["limit", "reverse"])]
     pub(crate) count: bool,
-    /// Begin with the last key; this reads the whole range
+    /// Begin with the last key
     #[arg(long)]
     pub(crate) reverse: bool,
     #[command(flatten)]

@@ -21,6 +21,21 @@ use crate::{
 /// Everything that `duet` does.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
+    match Vec::from_iter(arguments.iter().skip(1).map(|word| word.to_str().unwrap_or_default()))[..] {
+        [] => {
+            say(help::first_screen().trim_end());
+            return Exit::Usage.into();
+        }
+        ["help" | "--help" | "-h"] => {
+            let _ = Printer { format: Output::Table }.bytes(help::first_screen().as_bytes());
+            return Exit::Done.into();
+        }
+        ["help" | "--help" | "-h", "--all"] => {
+            let _ = help::for_terminal().print_long_help();
+            return Exit::Done.into();
+        }
+        _ => {}
+    }
     let mut cli = match parse(&arguments) {
         Ok(cli) => cli,
         Err(error) => return refused(error, &arguments),

@@ -120,7 +120,8 @@ fn errors_are_one_json_document_too() {
 
 #[test]
 fn help_and_version_are_answers() {
-    let ended = run(duet(&["--help"]));
+    assert!(run(duet(&["--help"])).out.contains("`duet help --all`"));
+    let ended = run(duet(&["help", "--all"]));
     assert_eq!(ended.code, Some(0));
     for verb in [
         "put",
@@ -172,7 +173,7 @@ fn what_both_modes_take_is_in_the_help() {
     for verb in ["set-copies", "replicas", "show", "switch", "verify", "forget"] {
         assert!(ns.out.contains(verb), "{verb} in {}", ns.out);
     }
-    assert!(run(duet(&["--help"])).out.contains("--no-session"));
+    assert!(run(duet(&["help", "--all"])).out.contains("--no-session"));
 }
 
 #[test]

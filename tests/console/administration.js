@@ -16,8 +16,8 @@ async function createNamespaces(page, user) {
   await look(page, "new-namespace");
   await user.type(/^History/, "24h");
   // The page keeps a state without the new namespace.
-  await page.route("**/api/state", (route) => route.abort());
-  await user.sees("No news since", ".first");
+  const old = await (await page.waitForResponse("**/api/state")).json();
+  await page.route("**/api/state", (route) => route.fulfill({ json: old }));
   await user.finish("Create");
   await user.sees("orders", "h1");
   assert.doesNotMatch(await page.innerText("main"), /no such namespace/);

@@ -75,7 +75,7 @@ async function map(page, user) {
   await user.press("Save");
   await user.sees("changed meanwhile", "dialog");
   assert.equal(stored("prices")[51].field_value, "9");
-  duet("map set shop prices 00051 1");
+  await user.sees("Now9", "dialog");
   await user.finish("Save");
   await user.sees("000512.50", "tbody");
   assert.equal(stored("prices")[51].field_value, "2.50");

@@ -30,10 +30,12 @@ run(async (openTab) => {
   await look(page, "deferred");
 
   await user.press("Run again");
-  await user.press("Run it on the present values");
+  await user.sees(/Refusedmine.*Nowtheirs/s, "dialog");
+  await look(page, "run-again");
+  await user.finish("Run it on the present values");
   await user.misses("put note");
   await user.press("Dismiss");
-  await user.press("Dismiss it for good");
+  await user.finish("Dismiss it for good");
   await user.sees("No write waits, and none is refused.");
   assert.equal(duet("get stock note"), "mine\n");
   assert.equal(duet("get stock label"), "theirs\n");

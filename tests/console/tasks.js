@@ -136,10 +136,12 @@ async function putALoserBack(page, user, link) {
   await user.sees("2 conflicts.");
   await unchanged();
   await user.press("Dismiss");
-  await user.press("Dismiss it for good");
+  await user.finish("Dismiss it for good");
   await user.sees("1 conflict.");
   await look(page, "conflicts");
   await user.press("Put the lost write back");
+  await user.sees(/Lost.*lost.*Nowwon/s, "dialog");
+  await user.finish("Put it back");
   await user.sees("No conflicts are listed.");
   assert.equal(duet("get carts cart/9 --freshness quorum"), "lost\n");
   await page.goto(before);
@@ -166,6 +168,7 @@ async function switchWhileNodesDie(page, user) {
   await user.sees(/Replica missing: .*orders/, FIRST);
   await user.press("Switch to strong as soon as possible");
   await user.sees("The switch waits for node 3.");
+  await user.sees("Switch waits: orders.", FIRST);
   await look(page, "waiting");
   await user.press("Abort the switch");
   await user.sees("The switch was aborted. orders is eventual");
@@ -209,4 +212,5 @@ harness.run(async (openTab) => {
   for (const task of [enter, survey, helpWithAQuota, browse, edit, putALoserBack, switchWhileNodesDie, loseTheQuorum]) await task(page, user, link);
   server.kill();
   await user.sees("No news since", FIRST);
+  await user.sees("The state is not known");
 });

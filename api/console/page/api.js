@@ -27,9 +27,12 @@ export function keepToken(token) {
   duet = connect();
 }
 
+/** Returns a handle whose reads are current if possible. A node that is cut off answers from its copy, and the handle's `age` tells that. */
+export const reader = (name) => duet.namespace(name).tuned({ freshness: "if-possible" });
+
 export const hasToken = () => sessionStorage.getItem("token") !== null;
 
-const NO_SERVER = { code: "no_server", message: "the server of the console does not answer" };
+export const NO_SERVER = { code: "no_server", message: "the server of the console does not answer" };
 
 /** Makes one of the console's own calls. Returns the answer, or throws an error with a `code` and a `message`. */
 export async function call(name, argument) {
@@ -80,6 +83,7 @@ export class Live {
       if (!document.hidden && !entrance.needs) {
         const result = await this.fetch(this.value).then((value) => ({ value, error: null, at: Date.now() }), (error) => ({ error }));
         if (round !== this.#round) return;
+        if (!this.error) this.failedSince = Date.now();
         Object.assign(this, result);
         redraw();
       }

@@ -10,12 +10,12 @@ import { namespacePage, withNamespace } from "./namespace.js";
 import { nodePage, nodesPage } from "./nodes.js";
 import { permissionsPage } from "./permissions.js";
 import { quotasPage } from "./quotas.js";
-import { address, failure, waiting } from "./parts.js";
+import { address, failure, heading, waiting } from "./parts.js";
 import { conflictsPage } from "./conflicts.js";
 import { deferredPage } from "./deferred.js";
 import { sitesPage } from "./sites.js";
 import { switchPage } from "./switch.js";
-import { counted, list, sentence, title } from "./words.js";
+import { sentence } from "./words.js";
 
 // A page is a function that returns `view(state)`, and maybe `follow(parameters)` and `leave()`.
 const PAGES = {
@@ -34,6 +34,10 @@ const PAGES = {
 };
 
 const SECTIONS = [["", "Namespaces"], ["nodes", "Nodes"], ["sites", "Sites"], ["permissions", "Permissions"], ["quotas", "Quotas"], ["audit", "Audit"]];
+
+/** The pages that only describe the cluster's state, and the milliseconds without news after which they would mislead. */
+const STATE_PAGES = ["", "nodes", "node", "namespace", "switch"];
+const STALE = 3000;
 
 let open = {};
 let cluster = null;
@@ -67,15 +71,8 @@ function firstLine({ value, error, at }) {
   };
   if (error) return line("bad", `${at ? `No news since ${new Date(at).toLocaleTimeString()}. ` : ""}${sentence(error.message)}`);
   if (!value) return null;
-  const link = open.kind && [" ", h("a", { href: address("") }, "See why, and what helps")];
-  const troubles = [...Map.groupBy(value.affected, (group) => group.trouble)].map(
-    ([trouble, groups]) => `${trouble}: ${list(groups.flatMap((group) => group.namespaces).map(title))}.`,
-  );
-  if (troubles.length) return line(value.affected[0].failing ? "bad" : "warning", troubles.join(" "), link);
-  if (value.centre?.connected_to === null) return line("warning", "This site has no link to its centre. It serves its copies, and takes eventual and deferred writes.", link);
-  if (value.problems.length) return line("warning", `No namespace is affected, but the cluster has ${counted(value.problems.length, "problem")}.`, link);
-  const served = value.namespaces.filter(({ name }) => name !== "_system").length;
-  return line("good", `Healthy. ${counted(served, "namespace")} on ${counted(value.nodes.length, "node")}.`);
+  const { level, text } = value.verdict;
+  return line(level, text, level !== "good" && open.kind && [" ", h("a", { href: address("") }, "See why, and what helps")]);
 }
 
 function toggleTheme() {
@@ -142,8 +139,18 @@ function signInPage() {
 function frame() {
   if (entrance.needs) return [header(null), h("main", signInPage())];
   const state = cluster.value;
-  return [header(state), firstLine(cluster), h("main", { key: `${open.kind} ${open.name}` }, state ? open.page.view(state) : waiting({})), dialog()];
+  return [header(state), firstLine(cluster), h("main", { key: `${open.kind} ${open.name}` }, content()), dialog()];
 }
+
+function content() {
+  const { value, error, at, failedSince } = cluster;
+  if (!value) return waiting(cluster);
+  const isStale = error && Date.now() - failedSince > STALE && STATE_PAGES.includes(open.kind);
+  return isStale ? [heading("The state is not known"), h("p", `The last answer came at ${new Date(at).toLocaleTimeString()}. The page keeps asking.`)] : open.page.view(value);
+}
+
+// A button that deletes may appear under the pointer, so the second click of a double click must not press it.
+addEventListener("click", (event) => event.detail > 1 && event.target.closest("dialog button, button.danger") && (event.preventDefault(), event.stopPropagation()), true);
 
 if (localStorage.theme) document.documentElement.dataset.theme = localStorage.theme;
 addEventListener("hashchange", route);

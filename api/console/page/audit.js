@@ -2,7 +2,7 @@
 
 import { call } from "./api.js";
 import { h, redraw } from "./dom.js";
-import { failure, heading, searchField, state } from "./parts.js";
+import { failure, heading, remember, searchField, state } from "./parts.js";
 import { table } from "./table.js";
 import { NONE, count, moment } from "./words.js";
 
@@ -17,8 +17,8 @@ function cells({ number, event: { time_ms, user, address, namespace, action, out
   return [number, lines(moment(time_ms), `entry ${count(number)}`), lines(user ?? NONE, address), namespace ? h("bdi", namespace) : null, what, state(outcome === "ok" ? "good" : "bad", outcome)];
 }
 
-export function auditPage() {
-  const filter = { words: "", only_refused: false, with_nodes: false };
+export function auditPage({ words = "", only_refused, with_nodes }) {
+  const filter = { words, only_refused: Boolean(only_refused), with_nodes: Boolean(with_nodes) };
   let [found, error, round, timer] = [null, null, 0, null];
 
   /** Fetches the newest entries, or those that follow `earlier`. */
@@ -34,7 +34,7 @@ export function auditPage() {
   }
 
   function narrow(change, delay) {
-    Object.assign(filter, change);
+    remember(Object.assign(filter, change));
     clearTimeout(timer);
     timer = setTimeout(() => load(), delay);
   }
@@ -47,7 +47,7 @@ export function auditPage() {
       h(
         "section.card.audit.stacked",
         h("div.filters", searchField("Filter by user, action, …", filter.words, (words) => narrow({ words }, TYPING)), option("only_refused", "Only refusals"), option("with_nodes", "Steps of nodes")),
-        found.entries.length ? table("Audit log", COLUMNS, found.entries.map(cells), { sortable: false }) : h("p.quiet", found.next ? "No recent entry matches." : "No entry matches."),
+        error ? null : found.entries.length ? table("Audit log", COLUMNS, found.entries.map(cells), { sortable: false }) : h("p.quiet", found.next ? "No recent entry matches." : "No entry matches."),
         found.next && h("button", { onclick: () => load(found) }, "Show older entries"),
       ),
   ];

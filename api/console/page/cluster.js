@@ -1,10 +1,11 @@
 // The first page: the namespaces with their troubles, and the load of the cluster.
 
+import { conflictsNotice } from "./conflicts.js";
 import { createNamespace } from "./create.js";
 import { cutOffNotice, deferredNotice } from "./deferred.js";
 import { h } from "./dom.js";
 import { loadCard } from "./load.js";
-import { address, command, heading, mode, namespaceLink, searchField, state } from "./parts.js";
+import { address, command, heading, mode, namespaceLink, remember, searchField, state } from "./parts.js";
 import { ranked, table } from "./table.js";
 import { NONE, count, counted, list, nodes, sentence, span } from "./words.js";
 
@@ -27,10 +28,9 @@ export function trouble({ failing, trouble, effect, cause, nodes: ids, namespace
   );
 }
 
-export function overviewPage() {
-  let filter = "";
+export function overviewPage({ filter = "" }) {
   const load = loadCard({});
-  const view = ({ affected, problems, notes, namespaces, nodes: all, deferred }) => {
+  const view = ({ verdict: { troubles: affected }, problems, notes, namespaces, nodes: all, deferred, conflicts }) => {
     const cutOff = all.map(({ row }) => cutOffNotice(row)).filter(Boolean);
     const worst = new Map(affected.toReversed().flatMap((group) => group.namespaces.map((name) => [name, group])));
     const rank = ({ name }) => (name === "_system" ? 3 : worst.has(name) ? +!worst.get(name).failing : 2);
@@ -39,11 +39,12 @@ export function overviewPage() {
     return [
       heading(
         "Namespaces",
-        searchField("Filter by name", filter, (text) => (filter = text), "Filter namespaces by name"),
+        searchField("Filter by name", filter, (text) => remember({ filter: (filter = text) }), "Filter namespaces by name"),
         h("button.primary", { onclick: () => createNamespace(all.length) }, "New namespace"),
       ),
       cutOff.slice(0, 10),
       Object.entries(deferred).map(([name, counts]) => deferredNotice(name, counts)).filter(Boolean).slice(0, 10),
+      Object.entries(conflicts).slice(0, 10).map(([name, number]) => conflictsNotice(name, number)),
       affected.slice(0, 10).map(trouble),
       !filter && load.view(),
       h(
@@ -70,7 +71,7 @@ const COLUMNS = [
   ["Mode"],
   ["State"],
   ["Replicas", "number wide"],
-  ["Keys", "number wide"],
+  ["Records", "number wide"],
   ["Requests/s", "number wide"],
   ["Writes/s", "number wide"],
   ["p99", "number wide"],

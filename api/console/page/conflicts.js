@@ -1,10 +1,12 @@
 // The conflicts of a namespace: the writes that have lost, and a way to put them back.
 
 import { Live, duet, fetchList } from "./api.js";
-import { h, redraw, say } from "./dom.js";
+import { ask } from "./dialog.js";
+import { h } from "./dom.js";
 import { conflictOf } from "./duet/encoding.js";
-import { card, failure, waiting } from "./parts.js";
-import { excerpt } from "./values.js";
+import { address, card, failure, waiting } from "./parts.js";
+import { followPresent, presentAt, titled } from "./present.js";
+import { NO_VERSION, excerpt, isSame } from "./values.js";
 import { counted, moment } from "./words.js";
 
 /** @import { Conflict } from "../../../client/javascript/src/index.js" */
@@ -20,39 +22,50 @@ const CAUSES = {
 /** @param {{ name: string }} parameters */
 export function conflictsPage({ name }) {
   const list = new Live(3000, (known) => fetchList(name, "conflicts", {}, known));
-  /** @type {{ id?: string, error?: { message: string }, asks?: boolean }} */
-  let chosen = {};
 
-  /** @type {(conflict: Conflict, action: "putBack" | "dismiss") => () => Promise<void>} */
-  const act = (conflict, action) => async () => {
-    try {
-      await duet.namespace(name)[action](conflict);
-      say(action === "putBack" ? "The write is back." : "Dismissed.");
-      list.refresh();
-    } catch (error) {
-      const changed = { message: "the key has changed since, so nothing was written" };
-      chosen = { id: conflict.id, error: error.code === "compare_failed" ? changed : error };
+  /**
+   * @param {Conflict} conflict
+   * @param {boolean} putsBack
+   */
+  function decide(conflict, putsBack) {
+    const { key, loser } = conflict;
+    const place = { key, type: loser.entry.type, name: loser.entry.name };
+    const present = followPresent(name, place);
+    const body = () => [h("p", h("code", excerpt(key))), h("div.grid", side("Lost", loser), present.view())];
+    const common = { isWide: true, body, closed: () => (present.stop(), list.refresh()) };
+    if (!putsBack) {
+      const run = async () => (await duet.namespace(name).dismiss(conflict), "Dismissed.");
+      return ask({ ...common, title: "Give the lost write up?", action: "Dismiss it for good", danger: true, run });
     }
-    redraw();
-  };
+
+    // The write replaces only the value that the user sees now, also if it is repeated.
+    let seen;
+    const run = async (_, form) => {
+      if (!form.isInDoubt) seen = present.now();
+      const unchanged = seen.value === null ? { ifAbsent: true } : seen.version === NO_VERSION ? {} : { ifVersion: seen.version };
+      await duet.namespace(name).putBack(conflict, unchanged).catch((error) => {
+        throw error.code === "compare_failed" ? new Error("the key has just changed again, so nothing was written") : error;
+      });
+      return "The write is back.";
+    };
+    const hasHappened = async () => isSame((await presentAt(name, place)).value, loser.deleted ? null : loser.entry.value);
+    ask({ ...common, title: "Put the lost write back?", action: "Put it back", isReady: () => present.now() !== null, run, hasHappened });
+  }
 
   /** @param {Conflict} conflict */
   const item = (conflict) => {
     const { id, key, cause, loser, winner } = conflict;
-    const [lost, won] = cause === "two_types" ? ["Kept", "Kept"] : ["Lost", "Won"];
-    const asks = chosen.id === id && chosen.asks;
-    const ask = () => ((chosen = { id, asks: true }), redraw());
+    const [lost, won] = cause === "two_types" ? ["Earlier", "Later"] : ["Lost", "Won"];
     return h(
       "article.card.conflict",
       { key: id },
       h("h2", h("code", excerpt(key))),
       h("p.quiet", CAUSES[cause]),
       h("div.grid", side(lost, loser), cause !== "restore" && side(won, winner)),
-      chosen.id === id && failure(chosen.error),
       h(
         "div.heading.start",
-        cause !== "two_types" && !loser.entry.type && !loser.truncated && h("button", { onclick: act(conflict, "putBack") }, "Put the lost write back"),
-        h("button", { onclick: asks ? act(conflict, "dismiss") : ask }, asks ? "Dismiss it for good" : "Dismiss"),
+        cause !== "two_types" && !loser.entry.type && !loser.truncated && h("button", { onclick: () => decide(conflict, true) }, "Put the lost write back"),
+        h("button", { onclick: () => decide(conflict, false) }, "Dismiss"),
       ),
     );
   };
@@ -60,6 +73,7 @@ export function conflictsPage({ name }) {
   const view = () => {
     if (!list.value) return waiting(list);
     const { conflicts, full } = list.value;
+    if (conflicts.length === 0 && list.error) return waiting(list);
     if (conflicts.length === 0) return card("Conflicts", h("p", "No conflicts are listed."), h("p.quiet", "If two replicas write a key at the same time, the write that loses appears here."));
     const rest = conflicts.length > SHOWN ? `; the latest ${SHOWN} are shown` : "";
     const dropped = full && h("p.notice.warning", "The list is full, so older conflicts may have been dropped.");
@@ -73,7 +87,12 @@ export function conflictsPage({ name }) {
  * @param {Conflict["loser"]} write
  */
 function side(fate, { entry, deleted, truncated, node }) {
-  const content = [entry.name ?? "", entry.value].map(excerpt).filter(Boolean).join(" = ") + (truncated ? "…" : "");
-  const about = [entry.type, `node ${node}`, moment(entry.writtenMs)].filter(Boolean).join(", ");
-  return h("div", h("p", h("strong", fate), h("span.quiet", ` ${about}`)), h("p", deleted ? "A delete" : h("code", content)));
+  const about = [entry.type, entry.name && excerpt(entry.name), deleted && "a delete", truncated && "only its beginning", `node ${node}`, moment(entry.writtenMs)];
+  return titled(fate, deleted ? null : entry.value, about.filter(Boolean).join(", "));
+}
+
+/** Returns a notice with a link to the conflicts of a namespace. */
+export function conflictsNotice(name, number) {
+  const link = h("a", { href: address("conflicts", { name }) }, `See the conflicts of ${name}`);
+  return h("p.notice.warning", { key: `conflicts ${name}` }, `${counted(number, "write")} lost in a conflict. `, link);
 }

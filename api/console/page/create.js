@@ -3,12 +3,12 @@
 import { duet } from "./api.js";
 import { ask } from "./dialog.js";
 import { address } from "./parts.js";
+import { UNITS } from "./ttl.js";
 
 const MODES = {
   strong: "Reads see every acknowledged write. Requests need a majority of the replicas.",
   eventual: "Every replica takes writes, also in a partition. Reads can be old.",
 };
-const UNITS = { s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 /** How long the cluster's state may lack a new namespace, in milliseconds. */
 const ARRIVAL = 10_000;
 
@@ -26,13 +26,16 @@ function retention(text) {
 
 const COPIES = "The number of disks that have a write before it is acknowledged. By default two, or one if no second replica answers.";
 
-async function run({ name, mode, replicas, copies, history }) {
+async function run({ name, mode, replicas, copies, history }, form) {
   const kept = mode === "strong" && history.trim() && retention(history.trim());
   if (!/^[a-z\d._-]+$/.test(name)) throw new Error("a name may have only a-z, 0-9, dots, underscores and hyphens");
-  await duet.createNamespace(name, { mode, replicas: +replicas, copies: mode === "eventual" && copies ? +copies : undefined });
+  await duet.createNamespace(name, { mode, replicas: +replicas, copies: mode === "eventual" && copies ? +copies : undefined }).catch((error) => {
+    if (!form.isInDoubt || error.code !== "namespace_exists") throw error;
+  });
   try {
     if (kept) await duet.request("PUT", `/v1/ns/${name}/retention`, kept);
   } catch (cause) {
+    if (cause.kind === "unknown") throw cause;
     throw new Error(`the namespace ${name} was created, but without a history: ${cause.message}`, { cause });
   }
   created = { name, at: performance.now() };

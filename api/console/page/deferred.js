@@ -1,9 +1,11 @@
 // The deferred writes of a namespace: those that wait for a quorum, and those that were refused.
 
 import { Live, duet, fetchList } from "./api.js";
-import { h, redraw, say } from "./dom.js";
+import { ask } from "./dialog.js";
+import { h } from "./dom.js";
 import { data } from "./duet/encoding.js";
 import { address, card, command, failure, state, waiting } from "./parts.js";
+import { followPresent, titled } from "./present.js";
 import { excerpt } from "./values.js";
 import { count, counted, moment, nodes, sentence } from "./words.js";
 
@@ -19,31 +21,29 @@ export function deferredPage({ name }) {
     // Many refused writes can come before the first one that waits.
     return { queued: all.writes.filter((write) => write.state === "waiting"), refused: refused.writes, silent: all.silent, isOff: setting?.enabled === false };
   });
-  /** @type {{ ticket?: string, error?: { message: string }, asks?: string }} */
-  let chosen = {};
 
-  /** @type {(ticket: string, action: "runAgain" | "dismissDeferred") => () => Promise<void>} */
-  const act = (ticket, action) => async () => {
-    chosen = {};
-    try {
-      await duet.namespace(name)[action](ticket);
-      say(action === "runAgain" ? "The write has run." : "Dismissed.");
-      list.refresh();
-    } catch (error) {
-      const failed = { message: "its condition does not hold, so nothing was written" };
-      chosen = { ticket, error: error.code === "compare_failed" ? failed : error };
-    }
-    redraw();
-  };
+  /** Asks for a decision, with each step beside the present value. */
+  function decide({ ticket, then: steps }, runsAgain) {
+    const compared = steps.slice(0, STEPS).map((step) => [step, followPresent(name, placeOf(step))]);
+    const pair = ([step, present]) => [h("p", h("code", describe(step))), h("div.grid", written(step), present.view())];
+    const body = () => [compared.map(pair), steps.length > STEPS && h("p.quiet", `It has ${counted(steps.length - STEPS, "further step")}.`)];
+    const closed = () => (compared.forEach(([, present]) => present.stop()), list.refresh());
+    const hasHappened = async () => (await duet.namespace(name).deferredWrite(ticket)) === null;
+    const runAgain = async () => {
+      await duet.namespace(name).runAgain(ticket).catch((error) => {
+        throw error.code === "compare_failed" ? new Error("its condition does not hold, so nothing was written") : error;
+      });
+      return "The write has run.";
+    };
+    const dismiss = async () => (await duet.namespace(name).dismissDeferred(ticket), "Dismissed.");
+    const question = runsAgain
+      ? { title: `Run ${ticket} again?`, action: "Run it on the present values", run: runAgain }
+      : { title: `Give ${ticket} up?`, action: "Dismiss it for good", danger: true, run: dismiss };
+    ask({ ...question, isWide: true, body, closed, hasHappened });
+  }
 
-  /** Returns a button that acts at the second press. */
-  const button = (ticket, action, text, confirmation) => {
-    const asks = chosen.ticket === ticket && chosen.asks === action;
-    const ask = () => ((chosen = { ticket, asks: action }), redraw());
-    return h("button", { onclick: asks ? act(ticket, action) : ask }, asks ? confirmation : text);
-  };
-
-  const item = ({ ticket, node, user, deferred_ms, detail, if: conditions, then: steps, else: otherwise = [], else_ran, failed }) => {
+  const item = (write) => {
+    const { ticket, node, user, deferred_ms, detail, if: conditions, then: steps, else: otherwise = [], else_ran, failed } = write;
     const lines = [...conditions.map((condition) => `if ${describe(condition)}`), ...steps.map(describe), ...otherwise.map((step) => `else ${describe(step)}`)];
     return h(
       "article.card.conflict",
@@ -53,9 +53,7 @@ export function deferredPage({ name }) {
       failed && h("p", "It has failed at ", h("code", describe(failed)), else_ran ? ". The steps after else have run." : "."),
       h("p.quiet", [user, `node ${node}`, moment(deferred_ms)].filter(Boolean).join(", ")),
       h("ul.lines", lines.slice(0, STEPS).map((line) => h("li", h("code", line))), lines.length > STEPS && h("li", `and ${count(lines.length - STEPS)} more`)),
-      chosen.ticket === ticket && failure(chosen.error),
-      detail &&
-        h("div.heading.start", button(ticket, "runAgain", "Run again", "Run it on the present values"), button(ticket, "dismissDeferred", "Dismiss", "Dismiss it for good")),
+      detail && h("div.heading.start", h("button", { onclick: () => decide(write, true) }, "Run again"), h("button", { onclick: () => decide(write, false) }, "Dismiss")),
     );
   };
 
@@ -71,6 +69,7 @@ export function deferredPage({ name }) {
       shown.length > 0 && h("p", summary({ waiting: Math.max(counts.waiting, queued.length), refused: Math.max(counts.refused, refused.length) }), isPart && " The first ones are shown."),
       shown.map(item),
       shown.length === 0 &&
+        !list.error &&
         card(
           "Deferred writes",
           h("p", "No write waits, and none is refused."),
@@ -80,6 +79,21 @@ export function deferredPage({ name }) {
     ];
   };
   return { view, leave: () => list.stop() };
+}
+
+/** Returns the key or the element that a step changes. */
+function placeOf(step) {
+  const [[name, { key, field, member }]] = Object.entries(step);
+  const type = field !== undefined ? "map" : member !== undefined ? "set" : ["add", "set_counter"].includes(name) ? "counter" : undefined;
+  return { key: data(key), type, name: data(field ?? member ?? "") };
+}
+
+/** Shows the value that a step would write. */
+function written(step) {
+  const [[name, { value, number, amount, member }]] = Object.entries(step);
+  if (/^(delete|remove)/.test(name)) return titled("Refused", null);
+  const shown = value ?? member ?? (number === undefined ? undefined : String(number));
+  return shown === undefined ? amount !== undefined && titled("Refused addition", String(amount)) : titled("Refused", data(shown));
 }
 
 /** Returns a step or a condition as one line, such as "add tea, amount -2". */

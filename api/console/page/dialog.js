@@ -1,19 +1,24 @@
 // A form above the page, for one action. It stays open until the action has succeeded, and shows each refusal.
 
 import { h, redraw, say } from "./dom.js";
+import { FINDING_OUT, surely } from "./outcome.js";
 import { failure } from "./parts.js";
 import { excerpt } from "./values.js";
 
 /**
  * @typedef {object} Question
  * @property {string} title
- * @property {string} action The text of the button.
+ * @property {string} [action] The text of the button. Without one, the dialog only informs.
+ * @property {boolean} [isWide]
  * @property {boolean} [danger] Whether the action removes something.
  * @property {string} [confirm] The name that the user must type, because the action cannot be undone.
  * @property {Record<string, any>} [values] The first values of the fields.
  * @property {(form: Form) => any} body
  * @property {() => boolean} [isReady]
- * @property {(values: Record<string, any>, form: Form) => Promise<string>} run Returns a sentence with the result.
+ * @property {(values: Record<string, any>, form: Form) => Promise<string>} [run] Returns a sentence with the result. It is
+ *   repeated if its answer is lost.
+ * @property {(values: Record<string, any>) => Promise<boolean>} [hasHappened] Needed if a repetition would fail or do harm.
+ * @property {() => void} [closed]
  */
 
 /** @type {Form | null} */
@@ -38,6 +43,8 @@ const typable = (name) => name.replace(/[\p{Cc}\ufeff]/gu, excerpt);
 class Form {
   /** Long actions stop at their next step when this is set. */
   isClosed = false;
+  /** Whether an earlier attempt of the action may have run. */
+  isInDoubt = false;
   #question;
   #isBusy = false;
   #error = null;
@@ -49,8 +56,9 @@ class Form {
     this.values = { ...question.values };
   }
 
+  /** @type {(name: string, label: any, attributes?: Record<string, any>) => any} */
   text(name, label, { hint, ...attributes } = {}) {
-    const marks = { value: this.values[name] ?? "", oninput: this.#setter(name, "value"), autocomplete: "off", autocapitalize: "none", spellcheck: "false" };
+    const marks = { readonly: this.#isBusy, value: this.values[name] ?? "", oninput: this.#setter(name, "value"), autocomplete: "off", autocapitalize: "none", spellcheck: "false" };
     return h("label", { key: name }, h("span", label), h(attributes.rows ? "textarea.mono" : "input", { ...marks, ...attributes }), hint && h("small.quiet", hint));
   }
 
@@ -81,15 +89,16 @@ class Form {
     [this.isClosed, open] = [true, null];
     // This returns the focus to the button that has opened the dialog.
     document.querySelector("dialog")?.close();
+    this.#question.closed?.();
     redraw();
   }
 
   view() {
-    const { title, action, danger, confirm, body } = this.#question;
+    const { title, action, danger, confirm, body, isWide } = this.#question;
     const close = () => this.close();
     return h(
       "dialog",
-      { "aria-labelledby": "question", onclose: close },
+      { class: isWide && "broad", "aria-labelledby": "question", onclose: close },
       h(
         "form",
         { onsubmit: (event) => (event.preventDefault(), this.#submit()) },
@@ -100,8 +109,8 @@ class Form {
         failure(this.#error),
         h(
           "div.row.end",
-          h("button", { type: "button", onclick: close }, this.#isBusy && this.#progress ? "Stop" : "Cancel"),
-          h("button", { class: danger ? "danger" : "primary", "aria-disabled": String(!this.#mayRun()) }, action),
+          h("button", { type: "button", onclick: close }, this.#isBusy ? "Stop" : action ? "Cancel" : "Close"),
+          action && h("button", { class: danger ? "danger" : "primary", "aria-disabled": String(!this.#mayRun()) }, action),
         ),
       ),
     );
@@ -122,13 +131,16 @@ class Form {
   async #submit() {
     if (!this.#mayRun()) return;
     [this.#isBusy, this.#error] = [true, null];
-    this.report("");
+    this.report("Working…");
+    const { run, hasHappened } = this.#question;
+    const inDoubt = () => ((this.isInDoubt = true), this.report(FINDING_OUT));
     try {
-      const result = await this.#question.run(this.values, this);
+      const help = { hasHappened: hasHappened && (() => hasHappened(this.values)), inDoubt, isStopped: () => this.isClosed };
+      const result = (await surely(() => run(this.values, this), help)) ?? "The answer was lost, but the change is made.";
       this.close();
       say(result);
     } catch (error) {
-      this.#isBusy = false;
+      [this.#isBusy, this.isInDoubt, this.#progress] = [false, false, ""];
       if (this.isClosed) say(`${this.#question.title}: ${error.message}`);
       this.fail(error);
     }

@@ -63,7 +63,14 @@ export function show(describe) {
 /** Draws the page again. `focus` selects the element that gets the focus as soon as it exists. */
 export function redraw(focus) {
   wanted = focus ?? wanted;
+  const focused = document.activeElement;
+  const around = focused.closest("section");
   patch(document.getElementById("app"), h("div", page()).children);
+  // If the control with the focus has gone, the keyboard continues near it, and not at the top of the page.
+  if (!focused.isConnected && document.activeElement === document.body) {
+    const near = around?.isConnected ? around : document.querySelector("h1");
+    if (near) Object.assign(near, { tabIndex: -1 }).focus({ preventScroll: true });
+  }
   const target = wanted && document.querySelector(wanted);
   if (target) {
     wanted = null;

@@ -1,5 +1,6 @@
 // The dialogs that change users, roles and grants. A `scope` is the namespace of a permission table, or null for the cluster's.
 
+import { isAccount } from "./access.js";
 import { duet } from "./api.js";
 import { ask } from "./dialog.js";
 import { h } from "./dom.js";
@@ -22,9 +23,26 @@ export function keysOf({ key, prefix, from, to }) {
   return from === undefined ? "all keys" : ["from ", shown(from), to !== undefined && [" to before ", shown(to)]];
 }
 
+const allTables = async () => (await duet.request("GET", "/v1/rights")).tables;
+
+/** Returns whether a table has a user or a role. */
+const has = async (scope, kind, name) => (await allTables()).some((table) => table.namespace === (scope || null) && Object.hasOwn(table[kind], name));
+
+/** Returns the name for a grant to a user. In a namespace with the account `carts/ada`, the name `ada` would mean that account. */
+function granteeOf(tables, login, namespaces) {
+  const own = tables.find((table) => table.namespace === namespaces);
+  const name = login.slice(`${namespaces}/`.length);
+  if (own && login.startsWith(`${namespaces}/`) && isAccount(own, name)) return name;
+  if (own && isAccount(own, login)) {
+    throw new Error(`${namespaces} has an account of its own with this name. To grant to it, type ${namespaces}/${login}. For the cluster's user, grant to a role`);
+  }
+  const other = tables.find((table) => login.startsWith(`${table.namespace}/`) && isAccount(table, login.slice(table.namespace.length + 1)));
+  if (other) throw new Error(`the account ${login} can have grants only for ${other.namespace}`);
+  return login;
+}
+
 /** Returns a warning if no visible user or role has this name. The server accepts any name, so a typo would go unnoticed. */
-async function warningIfUnknown(kind, name) {
-  const { tables } = await duet.request("GET", "/v1/rights");
+function warningIfUnknown(tables, kind, name) {
   if (tables.some((table) => Object.hasOwn(table[`${kind}s`], name))) return "";
   const effect = kind === "user" ? "The grant applies to any certificate or cluster login with this name." : "The grant applies once a user has this role.";
   return ` No ${kind} ${name} was listed before, so check the spelling. ${effect}`;
@@ -41,16 +59,19 @@ export function permissionDialogs(changed) {
   }
   const scopeField = (form, scopes) => form.choice("scope", "Belongs to", scopes.map((scope) => [scope ?? "", scope ?? "the cluster"]));
   const passwordField = (form, more) => form.text("password", "Password", { type: "password", autocomplete: "new-password", ...more });
-  const remove = (action, text, run, confirm) => ask({ title: `${action}?`, action, danger: true, confirm, body: () => h("p", text), run });
+  const remove = (action, text, run, hasHappened, confirm) =>
+    ask({ title: `${action}?`, action, danger: true, confirm, body: () => h("p", text), run, hasHappened, closed: changed });
 
   return {
     addUser(scopes) {
       const hint = "Without a password, a certificate with this name proves the user.";
       const body = (form) => [form.text("name", "Name", { required: true }), passwordField(form, { hint }), scopeField(form, scopes)];
-      const run = async ({ name, password, scope }) => {
+      let isChecked = false;
+      const run = async ({ name, password, scope }, form) => {
+        isChecked &&= form.isInDoubt;
         // The same request would replace the password of an existing user.
-        const { tables } = await duet.request("GET", "/v1/rights", undefined, { in: scope || null });
-        if (tables.some(({ namespace, users }) => (namespace ?? "") === scope && Object.hasOwn(users, name))) throw new Error(`the user ${name} exists already`);
+        if (!isChecked && (await has(scope, "users", name))) throw new Error(`the user ${name} exists already`);
+        isChecked = true;
         return send(`Added the user ${name}.`, "PUT", ["users", name], scope, { password: password || undefined });
       };
       ask({ title: "New user", action: "Add the user", values: { scope: scopes[0] ?? "" }, body, run });
@@ -64,18 +85,18 @@ export function permissionDialogs(changed) {
 
     deleteUser(scope, name) {
       const text = `This deletes ${name} from ${scope ? `the namespace ${scope}` : "the cluster and its namespaces"}, with the password and the roles there.`;
-      remove("Delete the user", text, () => send(`Deleted the user ${name}.`, "DELETE", ["users", name], scope), name);
+      remove("Delete the user", text, () => send(`Deleted the user ${name}.`, "DELETE", ["users", name], scope), async () => !(await has(scope, "users", name)), name);
     },
 
     addRole(scopes) {
       const body = (form) => [form.text("name", "Name", { required: true }), scopeField(form, scopes)];
       const run = ({ name, scope }) => send(`Added the role ${name}.`, "PUT", ["roles", name], scope);
-      ask({ title: "New role", action: "Add the role", values: { scope: scopes[0] ?? "" }, body, run });
+      ask({ title: "New role", action: "Add the role", values: { scope: scopes[0] ?? "" }, body, run, hasHappened: ({ name, scope }) => has(scope, "roles", name) });
     },
 
     deleteRole(scope, name, users) {
       const text = `This deletes the role ${name} with its grants. ${users.length ? `It is taken from ${list(users)}.` : "No user has it."}`;
-      remove("Delete the role", text, () => send(`Deleted the role ${name}.`, "DELETE", ["roles", name], scope), name);
+      remove("Delete the role", text, () => send(`Deleted the role ${name}.`, "DELETE", ["roles", name], scope), async () => !(await has(scope, "roles", name)), name);
     },
 
     chooseRoles(scope, user, roles, held) {
@@ -100,16 +121,19 @@ export function permissionDialogs(changed) {
       const run = async ({ kind, name, namespaces, prefix, ...ticked }) => {
         const rights = PERMISSIONS.map(([name]) => name).filter((name) => ticked[name]);
         if (rights.length === 0) throw new Error("choose at least one permission");
-        const result = `Granted to ${name}.${await warningIfUnknown(kind, name)}`;
-        return send(result, "POST", ["grant"], null, { [kind]: name, grant: { namespaces, rights, prefix: prefix || undefined } });
+        const tables = await allTables();
+        const grantee = kind === "user" ? granteeOf(tables, name, namespaces) : name;
+        const result = `Granted to ${name}.${warningIfUnknown(tables, kind, grantee)}`;
+        return send(result, "POST", ["grant"], null, { [kind]: grantee, grant: { namespaces, rights, prefix: prefix || undefined } });
       };
       ask({ title: "New grant", action: "Grant", values: { kind: "user", read: true }, body, run });
     },
 
-    revoke(role, grant) {
+    revoke(role, grant, name) {
       const holder = holderOf(role);
-      const text = [`This takes ${list(grant.rights)} from ${holder.user ?? role}, for `, keysOf(grant), ` in ${grant.namespaces}. Grants for a part of these keys lose the same permissions.`];
-      remove("Revoke the grant", text, () => send("Revoked.", "POST", ["revoke"], null, { ...holder, grant }));
+      const text = [`This takes ${list(grant.rights)} from ${name}, for `, keysOf(grant), ` in ${grant.namespaces}. Grants for a part of these keys lose the same permissions.`];
+      const isHeld = ({ roles }) => Object.hasOwn(roles, role) && roles[role].some((other) => JSON.stringify(other) === JSON.stringify(grant));
+      remove("Revoke the grant", text, () => send("Revoked.", "POST", ["revoke"], null, { ...holder, grant }), async () => !(await allTables()).some(isHeld));
     },
   };
 }

@@ -4,11 +4,13 @@ import { Live, call } from "./api.js";
 import { h, redraw } from "./dom.js";
 import { entryPane } from "./entry.js";
 import { deleteFolder, downloadFolder, uploadFolder } from "./folder.js";
-import { action, address, waiting } from "./parts.js";
+import { action, address, copyNotice, failure, waiting } from "./parts.js";
 import { counted } from "./words.js";
 
 /** The pause in typing after which the list follows, in milliseconds. */
 const TYPING = 120;
+/** The pause between two searches, which read many keys. */
+const SEARCHES = 15_000;
 
 const folderOf = (prefix) => prefix.slice(0, prefix.lastIndexOf("/") + 1);
 
@@ -24,8 +26,7 @@ async function listing(argument, pages) {
 
 export function keysPage({ name, prefix = "", key }) {
   let [pages, searched, isFirst, timer, entry] = [1, 1, !prefix && !key, null, null];
-  // The keys that have the typed text further on. They are searched once, because that reads many keys.
-  let elsewhere = null;
+  let showsDeleted = false;
   let descending = false;
   const link = (to) => address("keys", { name, prefix, key, ...to });
   const list = new Live(2000, async () => {
@@ -37,19 +38,21 @@ export function keysPage({ name, prefix = "", key }) {
     return found;
   });
 
-  async function search() {
-    const [folder, typed] = [folderOf(prefix), prefix];
-    const argument = { namespace: name, prefix: folder, containing: prefix.slice(folder.length) };
-    const found = argument.containing ? await listing(argument, searched).catch(() => null) : null;
-    if (typed !== prefix) return;
-    elsewhere = found && { ...found, lines: found.lines.filter((line) => !line.key.startsWith(prefix)) };
-    redraw();
-  }
+  // The keys that have the typed text further on. With a slash, it may also begin in another folder.
+  const search = new Live(SEARCHES, async () => {
+    const [typed, folder] = [prefix, folderOf(prefix)];
+    const asked = typed === folder ? [] : [...new Set([folder, ""])].map((within) => ({ namespace: name, prefix: within, containing: typed.slice(within.length) }));
+    const found = await Promise.all(asked.map((argument) => listing(argument, searched)));
+    const lines = new Map(found.flatMap(({ lines }) => lines).filter((line) => !line.key.startsWith(typed)).map((line) => [line.kind + line.key, line]));
+    return { typed, lines: [...lines.values()], next: found.some(({ next }) => next), argument: { prefix: "", containing: typed } };
+  });
+  const deleted = new Live(SEARCHES, async () => showsDeleted && { prefix, ...(await call("deleted", { namespace: name, key: prefix, is_prefix: true })) });
+  const refresh = () => [list, search, deleted].forEach((live) => live.refresh());
 
   function narrow(text, delay) {
-    [prefix, pages, searched, elsewhere, isFirst] = [text, 1, 1, null, false];
+    [prefix, pages, searched, isFirst] = [text, 1, 1, false];
     clearTimeout(timer);
-    timer = setTimeout(() => (list.refresh(), search()), delay);
+    timer = setTimeout(refresh, delay);
   }
 
   function openEntry(next, isNew) {
@@ -60,7 +63,7 @@ export function keysPage({ name, prefix = "", key }) {
 
   /** Follows a change in the pane. `next` is the key that it shows from now on. */
   function changed(next) {
-    list.refresh();
+    refresh();
     if (next === key && next) return;
     openEntry(next);
     history.replaceState(null, "", link({}));
@@ -108,7 +111,24 @@ export function keysPage({ name, prefix = "", key }) {
     return h("nav.path", { "aria-label": "Folders" }, h("a", { href: link({ prefix: "" }) }, "All keys"), parts.map(crumb));
   }
 
-  function tools() {
+  function deletedKeys() {
+    const found = deleted.value?.prefix === prefix && !deleted.error && deleted.value;
+    const shown = found && { lines: found.lines.map(({ key }) => ({ key, kind: "deleted" })), argument: { prefix: "" } };
+    return [
+      h("h2.minor", "Deleted keys"),
+      shown ? lines("Deleted keys", shown) : waiting(deleted),
+      found && (found.is_part || found.lines.length === 0) && h("p.quiet", found.is_part ? "These are the latest ones." : "The history has none here."),
+    ];
+  }
+
+  function otherMatches() {
+    if (prefix === folderOf(prefix)) return null;
+    const found = search.value?.typed === prefix && search.value;
+    if (search.error || !found) return failure(search.error) || h("p.quiet", "Searching…");
+    return (found.lines.length > 0 || found.next) && [h("h2.minor", "Further on in the key"), lines("Other matches", found, () => (searched++, search.refresh()))];
+  }
+
+  function tools({ row, details }) {
     const folder = folderOf(prefix);
     const what = folder ? "folder" : "all keys";
     const turn = () => (([descending, pages] = [!descending, 1]), list.refresh(), redraw());
@@ -116,19 +136,21 @@ export function keysPage({ name, prefix = "", key }) {
     return h(
       "div.row.toolbar",
       h("button.small", { key: "order", onclick: turn, title: "Reverse the order" }, descending ? "Z to A" : "A to Z"),
+      row.mode === "strong" && Boolean(details.history?.kept) &&
+        h("button.small", { key: "deleted", "aria-pressed": String(showsDeleted), onclick: () => ((showsDeleted = !showsDeleted), deleted.refresh(), redraw()) }, "Deleted keys"),
       // These act on the whole folder, which a filtered list would hide.
       folder === prefix && [
         action("Download", `Download ${what}`, () => downloadFolder(name, folder)),
-        action("Upload", "Upload keys", () => uploadFolder(name, folder, () => list.refresh())),
+        action("Upload", "Upload keys", () => uploadFolder(name, folder, refresh)),
         folder !== "" && action("Delete folder", null, () => deleteFolder(name, folder, leave)),
       ],
     );
   }
 
   function view(namespace) {
-    const found = list.value;
+    // The list of another text would look like the answer to this one.
+    const found = list.value?.argument.prefix === prefix ? list.value : null;
     const start = ({ words, prefix }) => h("li", h("a", { href: link({ prefix }) }, words));
-    const others = elsewhere && (elsewhere.lines.length > 0 || elsewhere.next) ? elsewhere : null;
     const field = { id: "prefix", type: "search", value: prefix, oninput, placeholder: "Filter keys", "aria-label": "Filter keys" };
     const browser = h(
       "section.card.browser",
@@ -139,11 +161,13 @@ export function keysPage({ name, prefix = "", key }) {
         h("button", { onclick: () => (openEntry(undefined, true), redraw("#new-key")) }, "New key"),
       ),
       path(),
-      tools(),
+      tools(namespace),
+      found?.is_copy && copyNotice(),
       (list.error || !found) && waiting(list),
       found && lines("Keys and folders", found, () => (pages++, list.refresh())),
-      found && h("p", { key: "found", role: "status", class: found.lines.length ? "unseen" : "quiet" }, found.lines.length ? counted(found.lines.length, "line") : empty(found)),
-      others && [h("h2.minor", "Further on in the key"), lines("Other matches", others, () => (searched++, search()))],
+      found && !list.error && h("p", { key: "found", role: "status", class: found.lines.length ? "unseen" : "quiet" }, found.lines.length ? counted(found.lines.length, "line") : empty(found)),
+      otherMatches(),
+      showsDeleted && deletedKeys(),
       found?.readable && [h("h2.minor", "You may read"), h("ul.lines", found.readable.map(start), found.readable.length === 0 && h("li", "no key"))],
     );
     return h("div.panes", browser, entry ? entry.view(namespace) : h("section.card.blank.wide", h("p.quiet", "Choose a key to see its value and its history.")));
@@ -152,6 +176,5 @@ export function keysPage({ name, prefix = "", key }) {
   const empty = ({ argument }) => (argument.prefix ? "No key begins with this." : "There are no keys yet.");
 
   openEntry(key);
-  search();
-  return { view, follow, leave: () => (clearTimeout(timer), list.stop(), entry?.leave()) };
+  return { view, follow, leave: () => (clearTimeout(timer), [list, search, deleted].forEach((live) => live.stop()), entry?.leave()) };
 }

@@ -3,7 +3,7 @@
 import { Live, call } from "./api.js";
 import { chart } from "./chart.js";
 import { h, redraw } from "./dom.js";
-import { failure } from "./parts.js";
+import { waiting } from "./parts.js";
 
 const MINUTE = 60_000;
 /** After this time without a sample, the charts end with a gap. */
@@ -41,7 +41,7 @@ export function loadCard(subject) {
       "section.card.load",
       { "aria-label": "Load" },
       h("div.heading", h("h2", "Load", h("span.quiet.wide", ` at ${timeOf(pointed ?? to)}`)), h("div.segments", { role: "group", "aria-label": "Period" }, PERIODS.map(choice))),
-      failure(live.error),
+      (live.error || !live.value) && waiting(live),
       h("div.charts", CHARTS.map((content) => chart(content, points, { from, to, tick: tick * MINUTE, marked, point }))),
       h("small.quiet", "A sample every 10 seconds; grey times have none. Latency is the highest of any namespace and node.", started_ms > from && ` The server of this console started at ${timeOf(started_ms)}, and knows no earlier load.`),
     );

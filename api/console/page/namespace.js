@@ -1,11 +1,13 @@
 // The frame of the pages of one namespace, and its overview.
 
+import { Live, call } from "./api.js";
 import { trouble } from "./cluster.js";
+import { conflictsNotice } from "./conflicts.js";
 import { isJustCreated } from "./create.js";
 import { deferredNotice } from "./deferred.js";
 import { h } from "./dom.js";
 import { loadCard } from "./load.js";
-import { address, card, facts, mode, state } from "./parts.js";
+import { address, card, facts, failure, mode, state } from "./parts.js";
 import { quotasCard } from "./quotas.js";
 import { ranked, table } from "./table.js";
 import { NONE, count, counted, moment, nodes, size, span } from "./words.js";
@@ -16,6 +18,7 @@ const TABS = [["namespace", "Overview"], ["keys", "Keys"], ["conflicts", "Confli
 export const withNamespace = (make) => (parameters, latest, open) => {
   const { name } = parameters;
   const page = make(parameters, latest);
+  const details = new Live(1000, () => call("details", { namespace: name }));
   const tab = ([kind, text]) => h("a", { href: address(kind, { name }), "aria-current": kind === open && "page" }, text);
   const view = (cluster) => {
     const line = cluster.namespaces.find((line) => line.name === name);
@@ -25,30 +28,35 @@ export const withNamespace = (make) => (parameters, latest, open) => {
     return [
       heading,
       name !== "_system" && h("nav.tabs", { "aria-label": "Namespace" }, TABS.map(tab)),
-      cluster.namespace?.row.name === name ? page.view(cluster.namespace, cluster) : h("p.quiet", "Loading…"),
+      cluster.namespace?.row.name === name ? page.view(about(cluster.namespace), cluster) : h("p.quiet", "Loading…"),
     ];
   };
-  return { ...page, view };
+  // At a site, the row describes the copy, which is strong in either mode.
+  const about = ({ row, mode, traffic }) => ({ row: { ...row, mode }, traffic, details: details.value ?? {}, detailsError: details.error });
+  return { ...page, view, leave: () => (details.stop(), page.leave?.()) };
 };
 
 export function namespacePage({ name }) {
   const load = loadCard({ namespace: name });
-  const view = ({ row, traffic, details }, { affected, deferred }) => {
+  const view = ({ row, traffic, details, detailsError }, { verdict, deferred, conflicts }) => {
     const keys = Math.max(0, ...row.members.map(({ replica }) => replica?.keys ?? 0));
     const figure = (label, value) => h("div", h("dt", label), h("dd", value));
     return [
-      affected.filter((group) => group.namespaces.includes(row.name)).map(trouble),
+      failure(detailsError),
+      verdict.troubles.filter((group) => group.namespaces.includes(row.name)).map(trouble),
       deferredNotice(name, deferred[name]),
-      row.switching && h("p.notice.warning", `A switch is under way. It is ${row.switching}.`),
+      Object.hasOwn(conflicts, name) && conflictsNotice(name, conflicts[name]),
+      row.phase === "switching" && h("p.notice.warning", "A switch is under way. ", h("a", { href: address("switch", { name }) }, "Follow it")),
       h(
         "dl.card.figures",
-        figure("Keys", count(keys)),
+        figure("Records", count(keys)),
         figure("Size", size(details.used?.bytes)),
         figure("Requests/s", count(traffic?.per_second)),
         figure("Writes/s", count(traffic?.written_per_second)),
         figure("p99", traffic?.p99_us ? span(traffic.p99_us / 1000) : NONE),
         figure("Watches", count(details.watches)),
       ),
+      h("p.quiet", "Each plain key, counter, member of a set and field of a map is one record."),
       load.view(),
       card("Replicas", members(row)),
       h("div.grid", settings(row, details), quotasCard(name, details)),
@@ -69,7 +77,7 @@ function members({ mode, members }) {
     return [node, link, role, behind, ranked(replica?.keys), ranked(position), h("code", replica?.digest.slice(0, 8) ?? NONE)];
   };
   const last = mode === "strong" ? "Applied" : "Tombstones";
-  return table("Replicas", [["Node"], ["Role"], ["Lag", "number"], ["Keys", "number wide"], [last, "number wide"], ["Digest", "number wide"]], members.map(cells));
+  return table("Replicas", [["Node"], ["Role"], ["Lag", "number"], ["Records", "number wide"], [last, "number wide"], ["Digest", "number wide"]], members.map(cells));
 }
 
 function settings(row, { history, terms }) {

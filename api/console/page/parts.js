@@ -1,5 +1,6 @@
 // Parts that several pages have.
 
+import { NO_SERVER } from "./api.js";
 import { h, redraw, say } from "./dom.js";
 import { sentence } from "./words.js";
 
@@ -8,6 +9,14 @@ export function address(page, parameters = {}) {
   const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value)).toString();
   return `#/${page}${query && "?"}${query}`;
 }
+
+/** Keeps the filters of the page in its address, so that Back and a reload find them. */
+export function remember(filters) {
+  const [page, query] = location.hash.slice(2).split("?");
+  history.replaceState(null, "", address(page, { ...Object.fromEntries(new URLSearchParams(query)), ...filters }));
+}
+
+export const copyNotice = () => h("p.notice.warning", "There is no majority or no link, so this comes from one copy, and may be old.");
 
 export const namespaceLink = (name, text = name) => h("a", { href: address("namespace", { name }) }, text);
 
@@ -21,7 +30,9 @@ export const card = (heading, ...content) => h("section.card", { key: heading, "
 /** Returns the message of an error. The cluster's own text for a missing role speaks of a certificate, which a browser need not have. */
 function reason({ code, message }) {
   if (code === "unauthorized") return "only the role admin may do this. Run duet web with an administrator's certificate";
-  return message;
+  if (code === "unreachable") return NO_SERVER.message;
+  // The user has not written the JSON of the request.
+  return message.replace(/^the body is not the expected JSON: (.*) at line \d+ column \d+$/s, "$1");
 }
 
 export const failure = (error) => error && h("p.notice.bad", { role: "alert" }, sentence(reason(error)));

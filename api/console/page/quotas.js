@@ -3,7 +3,7 @@
 import { Live, call, duet } from "./api.js";
 import { ask } from "./dialog.js";
 import { h } from "./dom.js";
-import { action, facts, heading, namespaceLink, searchField, waiting } from "./parts.js";
+import { action, facts, heading, namespaceLink, remember, searchField, waiting } from "./parts.js";
 import { ranked, table } from "./table.js";
 import { count, size } from "./words.js";
 
@@ -19,6 +19,7 @@ const QUOTAS = [
 
 function use({ kind, label, text }, { quota, used }) {
   const [limit, now] = [quota?.[kind], used?.[kind]];
+  if (!quota) return h("span.quiet", "not known");
   if (limit == null) return h("span.use", now != null && text(now), h("small.quiet", "no limit"));
   if (now == null) return `up to ${text(limit)}`;
   return h("span.use", `${text(now)} of ${text(limit)}`, h("meter", { max: limit, high: 0.9 * limit, optimum: 0, value: now, "aria-label": `${label}: used part` }));
@@ -61,15 +62,14 @@ export function quotasCard(name, amounts) {
   return h("section.card", { "aria-label": "Quotas" }, top, facts(...QUOTAS.map((it) => [it.label, use(it, amounts)])));
 }
 
-export function quotasPage() {
-  let filter = "";
+export function quotasPage({ filter = "" }) {
   const live = new Live(5000, () => call("quotas", { filter: filter.trim().toLowerCase() }));
   const columns = [["Namespace"], ...QUOTAS.map(({ label }, at) => [label, at < 2 ? "number" : "number wide"]), ["Actions", "actions"]];
   const cells = (row) => QUOTAS.map((it) => ranked(row.used[it.kind] ?? row.quota[it.kind], use(it, row)));
   const view = () => {
     const rows = live.value?.map((row) => [row.name, namespaceLink(row.name), ...cells(row), editButton(row.name, row, () => live.refresh())]);
     return [
-      heading("Quotas", searchField("Filter by name", filter, (text) => ((filter = text), live.refresh()))),
+      heading("Quotas", searchField("Filter by name", filter, (text) => (remember({ filter: (filter = text) }), live.refresh()))),
       (live.error || !rows) && waiting(live),
       rows && h("section.card", rows.length ? table("Quotas", columns, rows, { most: ROWS }) : h("p.quiet", "No namespace was found.")),
       live.value?.some(({ used }) => used.watches === null) && h("p.quiet", "Filter by name to see the use of further namespaces without quotas."),

@@ -3,7 +3,7 @@
 
 import { Live, call } from "./api.js";
 import { h } from "./dom.js";
-import { card, command, facts, failure, heading, mode, namespaceLink, searchField, state, waiting } from "./parts.js";
+import { card, command, facts, failure, heading, mode, namespaceLink, remember, searchField, state, waiting } from "./parts.js";
 import { ranked, table } from "./table.js";
 import { NONE, count, counted, nodes, sentence, span } from "./words.js";
 
@@ -29,16 +29,16 @@ const STATES = {
 const SITE_COLUMNS = [["Site"], ["State"], ["Last contact", "number wide"], ["Waiting", "number"], ["Refused", "number"], ["Version", "wide"]];
 const COPY_COLUMNS = [["Namespace"], ["Mode at the centre"], ["Confirmed", "number"]];
 
-export function sitesPage() {
+/** @param {{ filter?: string }} parameters */
+export function sitesPage({ filter = "" }) {
   const live = new Live(3000, () => call("sites", {}));
-  let filter = "";
 
   /** @param {{ centre: Centre | null }} cluster */
   function view({ centre }) {
     if (centre) return [heading("Sites"), link(centre)];
     const fleet = /** @type {Fleet | null} */ (live.value);
     if (!fleet) return [heading("Sites"), waiting(live)];
-    const search = searchField("Filter by name", filter, (/** @type {string} */ typed) => (filter = typed));
+    const search = searchField("Filter by name", filter, (/** @type {string} */ typed) => remember({ filter: (filter = typed) }));
     return [heading("Sites", fleet.sites.length > 0 && search), failure(live.error), list(fleet, filter.trim().toLowerCase())];
   }
   return { view, leave: () => live.stop() };

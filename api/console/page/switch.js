@@ -4,6 +4,7 @@ import { Live, call, duet, pause } from "./api.js";
 import { ask } from "./dialog.js";
 import { h, redraw, say } from "./dom.js";
 import { switches } from "./namespace.js";
+import { FINDING_OUT, surely } from "./outcome.js";
 import { card, failure, mode, state, waiting } from "./parts.js";
 import { ranked, table } from "./table.js";
 import { Course } from "./timeline.js";
@@ -74,24 +75,41 @@ export function switchPage({ name: namespace }, latest) {
     redraw(request && "#course");
     const begin = async () => {
       own.course.asked();
-      error = await duet.switch(namespace, to, request).then(() => null, (error) => error);
+      error = await settle(own, () => duet.switch(namespace, to, request), ({ mode, progress }) => mode === to || progress?.to === to);
       own.hasBegun = true;
       if (error) run = null;
       redraw(error && "#begin");
     };
     if (request) pause(MARGIN).then(() => hasLeft || begin());
-    while (run === own && !hasLeft && performance.now() < own.until) {
-      const [hadBegun, up] = [own.hasBegun, latest().nodes.filter(({ row }) => row.reachable).map(({ row }) => row.id)];
-      const { counts = {}, switches } = await call("pulse", { namespace, nodes: up }).catch(() => ({}));
-      own.course.add(counts);
-      if (switches && hadBegun && !own.result) {
-        own.progress = switches.progress;
-        if (own.progress) own.course.step(own.progress);
-        else end(own, switches);
-      }
+    const isShown = () => run === own && !hasLeft;
+    const rest = () => pause(own.result ? PULSE : Math.min(1000, Math.max(PULSE, own.course.length() / 100)));
+    follow(own, isShown, rest);
+    while (isShown() && performance.now() < own.until) {
+      const up = latest().nodes.filter(({ row }) => row.reachable).map(({ row }) => row.id);
+      own.course.add(await call("pulse", { namespace, nodes: up }).catch(() => ({})));
       redraw();
-      await pause(own.result ? PULSE : Math.min(1000, Math.max(PULSE, own.course.length() / 100)));
+      await rest();
     }
+  }
+
+  /** Asks the catalog until the switch has ended. Its answers may take long, so the samples do not wait for them. */
+  async function follow(own, isShown, rest) {
+    for (; isShown() && !own.result; await rest()) {
+      if (!own.hasBegun) continue;
+      const switches = await call("switches", { namespace }).catch((failed) => ((own.silence = failed), null));
+      if (!switches || !isShown()) continue;
+      [own.silence, own.progress] = [null, switches.progress];
+      if (own.progress) own.course.step(own.progress);
+      else end(own, switches);
+    }
+  }
+
+  /** Runs a request until its outcome is certain, and returns its error or null. */
+  async function settle(own, request, isDone) {
+    const help = { hasHappened: async () => isDone(await call("switches", { namespace })), inDoubt: () => (own.isInDoubt = true), isStopped: () => hasLeft };
+    const failed = await surely(request, help).then(() => null, (failed) => failed);
+    own.isInDoubt = false;
+    return failed;
   }
 
   function end(own, { mode: now, epoch, history }) {
@@ -104,12 +122,16 @@ export function switchPage({ name: namespace }, latest) {
       ? `${namespace} is ${now}, in epoch ${epoch}. The switch took ${span(last?.took_ms)}, and writes waited for ${span(last?.stopped_ms)}.`
       : `The switch was aborted. ${namespace} is ${now}, and clients can write.`;
     own.isDone = isDone;
+    error = null;
     say(own.result, { isOnPage: true });
     if (document.activeElement.matches("#abort, body")) redraw("#course");
   }
 
   async function abort() {
-    error = await duet.abortSwitch(namespace).then(() => null, (error) => error);
+    const own = run;
+    const failed = await settle(own, () => duet.abortSwitch(namespace), ({ progress }) => !progress);
+    // The result says more than the refusal of an abort that has come too late.
+    if (!own.result) error = failed;
     redraw();
   }
 
@@ -119,7 +141,7 @@ export function switchPage({ name: namespace }, latest) {
     redraw("h1");
   }
 
-  function course({ to, course, progress, result, isDone, hasBegun }) {
+  function course({ to, course, progress, result, isDone, hasBegun, isInDoubt, silence }) {
     const steps = STEPS[progress?.to ?? to];
     const at = result ? steps.length : steps.findIndex(([step]) => step === progress?.step);
     const step = ([step, text], place) =>
@@ -132,7 +154,8 @@ export function switchPage({ name: namespace }, latest) {
       (!result || isDone) && h("ol.steps", steps.map(step)),
       progress?.waits_for.length > 0 && h("p.notice.warning", { role: "status" }, `The switch waits for ${nodes(progress.waits_for)}.`),
       course.view(other(to)),
-      failure(error),
+      !result && isInDoubt && h("p.quiet", FINDING_OUT),
+      failure(error ?? silence),
       result ? h("button", { key: "again", onclick: again }, "Plan another switch") : hasBegun && h("button.danger", { id: "abort", onclick: abort }, "Abort the switch"),
     );
   }
@@ -143,7 +166,7 @@ export function switchPage({ name: namespace }, latest) {
       plan.refresh();
     };
     const leaveOut = (node) => h("input", { type: "checkbox", checked: without.includes(node), onchange: toggle(node), "aria-label": `Switch without node ${node}` });
-    const columns = [["Node"], ["State"], ["Keys", "number wide"], ["Writes under way", "number wide"], ["Leave out", "number unsorted"]].slice(0, to === "strong" ? 5 : 4);
+    const columns = [["Node"], ["State"], ["Records", "number wide"], ["Writes under way", "number wide"], ["Leave out", "number unsorted"]].slice(0, to === "strong" ? 5 : 4);
     const cells = ({ node, reachable, state: text, keys, writes }) =>
       [node, `Node ${node}`, reachable ? state("good", text.replace(/^member/, "replica")) : state("bad", "down"), ranked(keys), ranked(writes), leaveOut(node)].slice(0, columns.length + 1);
     const excluded = to === "strong" ? without : [];
@@ -155,7 +178,7 @@ export function switchPage({ name: namespace }, latest) {
       h("h2", { id: "plan" }, "Plan: from ", mode(from), " to ", mode(to)),
       excluded.length ? h("p.notice.bad", { role: "alert" }, riskOf(excluded)) : h("p", AFTERWARDS[to], " No acknowledged write is lost."),
       table("Replicas", columns, members.map(cells)),
-      blocks.map((text) => h("p.notice.bad", sentence(text))),
+      blocks.map((text) => h("p.notice.bad", sentence(text.replace(/With --without [\d,]+,/, "If you leave them out in the table,")))),
       notes.map((text) => h("p.notice.warning", sentence(text))),
       stopped_ms !== null && blocks.length === 0 && h("p", `Writes will wait for about ${span(stopped_ms)}. Reads continue.`),
       failure(error ?? plan.error),
@@ -167,7 +190,7 @@ export function switchPage({ name: namespace }, latest) {
     // Another operator may have begun a switch.
     const progress = details.switches?.progress;
     if (progress && progress.asked_ms !== ended && !run) queueMicrotask(() => run || watch(progress.to));
-    const isCurrent = plan.value?.from === row.mode;
+    const isCurrent = plan.value?.from === row.mode && plan.value.to !== row.mode;
     return [run ? course(run) : isCurrent ? planned(plan.value) : card("Plan", waiting(plan)), details.switches && switches(details.switches)];
   }
 

@@ -1,12 +1,13 @@
 // A counter, a set or a map: its elements in pages, and the dialogs that change them.
 
-import { Live, duet, fetchList } from "./api.js";
+import { Live, duet, fetchList, reader } from "./api.js";
 import { ask } from "./dialog.js";
 import { h, redraw } from "./dom.js";
 import { Entry } from "./duet/encoding.js";
 import { action, searchField, waiting } from "./parts.js";
+import { presentAt, titled } from "./present.js";
 import { table } from "./table.js";
-import { addElement, editable, excerpt, replaceNumber, unescaped, wholeNumber } from "./values.js";
+import { addElement, editable, excerpt, isSame, replaceNumber, unescaped, wholeNumber } from "./values.js";
 import { counted } from "./words.js";
 
 const PAGE = 50;
@@ -24,28 +25,34 @@ export function typedPane(name, escapedKey, kind, deleted) {
   const live = new Live(1000, () => (sought ? find(sought) : page(cursors)));
 
   async function page(trail) {
-    const { entries, next } = await fetchList(name, "elements", { key, limit: PAGE, cursor: trail.at(-1) });
+    const { entries, next } = await fetchList(name, "elements", { key, limit: PAGE, cursor: trail.at(-1), freshness: "if-possible" });
     return { entries: entries.map((row) => new Entry(row)).filter(({ type }) => type === kind), next, trail };
   }
 
   async function find(element) {
-    const found = await (kind === "set" ? namespace().hasMember(key, element) : namespace().field(key, element));
+    const found = await (kind === "set" ? reader(name).hasMember(key, element) : reader(name).field(key, element));
     return { entries: found ? [{ name: element, value: found.value }] : [], trail: [] };
   }
 
   function change(question, write, result = "Saved.") {
-    ask({ action: "Save", ...question, run: async (values) => (await write(values), live.refresh(), result) });
+    ask({ action: "Save", ...question, run: async (values) => (await write(values), result), closed: () => live.refresh() });
   }
+
+  const present = async (element) => (await presentAt(name, { key, type: kind, name: element })).value;
 
   function addAmount() {
     const body = (form) => form.text("amount", "Amount", { required: true, hint: "A negative amount subtracts." });
-    change({ title: "Add to the counter", values: { amount: "1" }, body }, ({ amount }) => namespace().add(key, wholeNumber(amount)));
+    // With an id, a repetition counts once.
+    const id = crypto.getRandomValues(new Uint8Array(16));
+    const add = ({ amount }) => namespace().add(key, wholeNumber(amount), { id: `console/${id.join(".")}/${wholeNumber(amount)}` });
+    change({ title: "Add to the counter", values: { amount: "1" }, body }, add);
   }
 
   function setNumber(number) {
     let seen = BigInt(number ?? 0);
     const body = (form) => form.text("number", "Number", { required: true });
-    change({ title: "Set the counter", values: { number }, body }, async ({ number }) => {
+    const hasHappened = async ({ number }) => (await present()) === String(wholeNumber(number));
+    change({ title: "Set the counter", values: { number }, body, hasHappened }, async ({ number }) => {
       if (await replaceNumber(namespace(), key, seen, wholeNumber(number))) return;
       seen = (await namespace().counter(key)) ?? 0n;
       throw new Error(`the counter was changed to ${seen} meanwhile, so nothing was saved; save again to replace that number`);
@@ -54,17 +61,23 @@ export function typedPane(name, escapedKey, kind, deleted) {
 
   function newElement() {
     const body = (form) => [form.text("element", kind === "set" ? "Member" : "Field", { required: true }), kind === "map" && form.text("text", "Value", { rows: 5 })];
-    change({ title: `New ${noun}`, body }, async ({ element, text = "" }) => {
+    const hasHappened = async ({ element, text = "" }) => isSame(await present(element), kind === "set" ? element : text);
+    change({ title: `New ${noun}`, body, hasHappened }, async ({ element, text = "" }) => {
       if (!(await addElement(namespace(), key, kind, element, text))) throw new Error(`this ${noun} exists already; nothing was saved`);
     });
   }
 
   function editField({ name: field, value }) {
     const { text: before, escaped } = editable(value);
-    const body = (form) => form.text("text", escaped ? "Value, with escapes such as \\x00" : "Value", { rows: 8 });
-    change({ title: `Edit ${excerpt(field)}`, values: { text: before }, body }, async ({ text }) => {
-      const { held } = await namespace().transaction([{ field: { key, field, is: value } }], [{ set_field: { key, field, value: escaped ? unescaped(text) : text } }]);
-      if (!held) throw new Error("the field was changed meanwhile; nothing was saved");
+    const typed = (text) => (escaped ? unescaped(text) : text);
+    let seen = value;
+    const body = (form) => [form.text("text", escaped ? "Value, with escapes such as \\x00" : "Value", { rows: 8 }), seen !== value && titled("Now", seen)];
+    const hasHappened = async ({ text }) => isSame(await present(field), typed(text));
+    change({ title: `Edit ${excerpt(field)}`, values: { text: before }, body, hasHappened }, async ({ text }) => {
+      const unchanged = seen === null ? { lacks_field: { key, field } } : { field: { key, field, is: seen } };
+      if ((await namespace().transaction([unchanged], [{ set_field: { key, field, value: typed(text) } }])).held) return;
+      seen = await present(field);
+      throw new Error("the field was changed meanwhile, so nothing was saved; save again to replace the value that it has now");
     });
   }
 

@@ -6,6 +6,8 @@
 const [VALUE_BYTES, PAST_BYTES, ELEMENT_BYTES] = [2 << 20, 64 << 10, 500];
 /** The earlier values of one step back. */
 const VERSIONS = 20;
+/** The version of a value that a site has not brought to its centre yet. */
+export const NO_VERSION = "0-0.0-0";
 /** @type {Record<string, string>} */
 const ESCAPES = { "\\": "\\\\", "\t": "\\t", "\n": "\\n", "\r": "\\r" };
 
@@ -35,6 +37,19 @@ function readable(value, most, inOneLine) {
 
 /** @type {(data: Data) => string} */
 export const excerpt = (data) => readable(bytesOf(data), ELEMENT_BYTES, true).text + (bytesOf(data).length > ELEMENT_BYTES ? "…" : "");
+
+/** @param {Data} data */
+export const comparable = (data) => ({ ...readable(bytesOf(data), PAST_BYTES), cut: bytesOf(data).length > PAST_BYTES });
+
+/** @type {(one?: Data | null, other?: Data | null) => boolean} */
+export function isSame(one, other) {
+  if (one == null || other == null) return one == null && other == null;
+  const [first, second] = [bytesOf(one), bytesOf(other)];
+  return first.length === second.length && first.every((byte, at) => byte === second[at]);
+}
+
+/** @type {(one?: Entry | null, other?: Entry | null) => boolean} */
+export const isSameEntry = (one, other) => one?.version === other?.version && (one?.version !== NO_VERSION || isSame(one.value, other?.value));
 
 /** @param {Uint8Array} value */
 export const editable = (value) => readable(value, Infinity);
@@ -66,17 +81,32 @@ function shown(entry, most) {
 }
 
 /**
- * Returns the value of a plain key, or the type of another key.
+ * Returns the value of a plain key, and the `types` of its other values. Two replicas may have given it several.
  * @param {Namespace} namespace
  * @param {string} name
  * @param {{ entry?: Entry } | null} last The result of the last call.
  */
 export async function read(namespace, name, last) {
   const key = unescaped(name);
-  const entry = await namespace.get(key, { known: last?.entry });
-  if (entry) return entry === last?.entry ? last : shown(entry, VALUE_BYTES);
-  for await (const { type, expiresMs } of namespace.elements({ key, page: 1, keysOnly: true })) return { kind: type, expiresMs };
-  return { kind: "absent" };
+  const [entry, lines] = await Promise.all([
+    namespace.get(key, { known: last?.entry }),
+    Array.fromAsync(namespace.scan({ from: key, to: Uint8Array.of(...key, 0), keysOnly: true })),
+  ]);
+  const typed = lines.filter(({ type }) => type);
+  const others = { types: typed.map(({ type }) => type), isCopy: namespace.age > 0 };
+  if (entry) return { ...(entry === last?.entry ? last : shown(entry, VALUE_BYTES)), ...others };
+  return { kind: typed[0]?.type ?? "absent", expiresMs: typed[0]?.expiresMs, ...others };
+}
+
+/**
+ * Returns the value that a key had at a revision.
+ * @param {Namespace} namespace
+ * @param {string} name
+ * @param {bigint} revision
+ */
+export async function lastValue(namespace, name, revision) {
+  const entry = await namespace.get(unescaped(name), { revision });
+  return entry && shown(entry, PAST_BYTES);
 }
 
 /**
@@ -95,26 +125,48 @@ export async function* earlier(namespace, name) {
 }
 
 /**
- * Changes a key if it still has the version that the user has seen. The key keeps its expiry or its lease.
- * @param {Namespace} namespace
- * @param {{ key: string, version?: string, text: string | null, escaped: boolean, content?: Uint8Array }} edit Without a text, the
- *   key is deleted. The `content` of a file replaces the text.
- * @returns {Promise<boolean>} Whether it had that version.
+ * @typedef {object} Edit
+ * @property {string} key
+ * @property {Entry} [base] The value that the user has seen.
+ * @property {string | null} text Without a text, the key is deleted.
+ * @property {boolean} escaped
+ * @property {Uint8Array} [content] Replaces the text.
+ * @property {number} [ttl] For a key without a value.
  */
-export async function change(namespace, { key: name, version, text, escaped, content }) {
-  const key = unescaped(name);
-  const isUnchanged = async () => (await namespace.get(key))?.version === version;
-  /** @param {{ ifVersion?: string, ifAbsent?: boolean }} condition */
-  const write = (condition) =>
-    text === null ? namespace.delete(key, condition) : namespace.put(key, content ?? (escaped ? unescaped(text) : text), { ...condition, ttl: version ? "keep" : undefined });
-  if (text === null && !version) return isUnchanged();
+
+/** @type {(edit: Edit) => Data | null} */
+const valueOf = ({ text, escaped, content }) => (text === null ? null : (content ?? (escaped ? unescaped(text) : text)));
+
+/**
+ * Changes a key if it is still as the user has seen it. The key keeps its expiry or its lease.
+ * @param {Namespace} namespace
+ * @param {Edit} edit
+ * @returns {Promise<boolean>} Whether it was unchanged.
+ */
+export async function change(namespace, edit) {
+  const [key, value, { base, ttl }] = [unescaped(edit.key), valueOf(edit), edit];
+  if (value === null && !base) return (await namespace.get(key)) === null;
+  if (base?.version === NO_VERSION) {
+    const left = base.expiresMs && Math.max(1, base.expiresMs - Date.now());
+    return (await namespace.transaction([{ value: { key, is: base.value } }], [value === null ? { delete: { key } } : { put: { key, value, ttl: left } }])).held;
+  }
   try {
-    await write(version ? { ifVersion: version } : { ifAbsent: true });
+    if (value === null) await namespace.delete(key, { ifVersion: base?.version });
+    else await namespace.put(key, value, base ? { ifVersion: base.version, ttl: "keep" } : { ifAbsent: true, ttl });
   } catch (/** @type {any} */ error) {
     if (error.code !== "compare_failed") throw error;
     return false;
   }
   return true;
+}
+
+/**
+ * Returns whether a key has the result of an edit.
+ * @param {Namespace} namespace
+ * @param {Edit} edit
+ */
+export async function isWritten(namespace, edit) {
+  return isSame((await namespace.get(unescaped(edit.key)))?.value, valueOf(edit));
 }
 
 /**
@@ -125,7 +177,7 @@ export async function change(namespace, { key: name, version, text, escaped, con
  */
 export async function createTyped(namespace, { key: name, kind, element = "", text }) {
   const [key, found] = [unescaped(name), await read(namespace, name, null)];
-  if (!found || !("kind" in found) || found.kind !== "absent") return false;
+  if (!("kind" in found) || found.kind !== "absent") return false;
   if (kind === "counter") return replaceNumber(namespace, key, 0n, wholeNumber(element));
   return addElement(namespace, key, kind, element, text);
 }

@@ -6,9 +6,8 @@ export const count = (number) => (number == null ? NONE : (Math.round(number) ||
 
 export const counted = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
 
-export const sentence = (text) => text[0].toUpperCase() + text.slice(1) + (text.endsWith(".") ? "" : ".");
-
-export const title = (name) => (name === "_system" ? "the catalog" : name);
+/** Only a plain first word gets a capital: a name or an address must stay as it is. */
+export const sentence = (text) => text.replace(/^[a-z](?=[a-z]*(?:[ ,]|$))/, (first) => first.toUpperCase()) + (/[.…]$/.test(text) ? "" : ".");
 
 /** "a", "a and b", "a, b and c", or the first ones and "7 more". */
 export function list(items, most = 3) {

@@ -3,9 +3,10 @@
 //! ```text
 //!   browser ──► server ──► /v1/…    the HTTP API, through the JavaScript package: values, history, switches, login
 //!                 │   └──► /api/…   Session: a client with the user's permissions
-//!               page/                 ├─ state, affected    the cluster, and whose requests fail now
+//!               page/                 ├─ state              the cluster with its verdict, and one namespace
 //!                                     ├─ listing            the folders of the key browser, in both directions
 //!                                     ├─ folder             counts and downloads
+//!                                     ├─ deleted            the deleted keys that a history still has
 //!                                     ├─ audit, quotas      the pages of these names
 //!                                     ├─ recorder, load     the charts of the last hour
 //!                                     └─ pulse              the timeline of a switch
@@ -20,8 +21,8 @@
 //!
 //! This crate is internal to Duet, and any release may change it. `docs/upgrade.md` lists the public interfaces.
 
-mod affected;
 mod audit;
+mod deleted;
 mod failure;
 mod folder;
 mod listing;

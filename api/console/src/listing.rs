@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use duet_client::{Client, ClientError, Namespace};
-use duet_proto::{Grant, KeyRange, Kind, Listed, NamespaceName, Right, Role, next_key};
+use duet_proto::{Age, Freshness, Grant, KeyRange, Kind, Listed, NamespaceName, Right, Role, next_key};
 use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ struct ListedKey {
 
 pub(crate) async fn list(client: &Client, asked: ListingQuery) -> Result<Value, Failure> {
     let readable = readable(client, &asked.namespace).await?;
-    let namespace = client.namespace(asked.namespace.as_str())?;
+    let namespace = client.namespace(asked.namespace.as_str())?.freshness(Freshness::IfPossible).track_age();
     let prefix = &asked.prefix.0;
     let from = asked.from.map(|key| key.0);
     let (lines, next) = match asked.containing {
@@ -53,6 +53,7 @@ pub(crate) async fn list(client: &Client, asked: ListingQuery) -> Result<Value, 
     Ok(json!({
         "next": next.map(Escaped),
         "lines": lines,
+        "is_copy": namespace.age() != Age::Current,
         "readable": limited.then(|| Vec::from_iter(readable.iter().map(start))),
     }))
 }

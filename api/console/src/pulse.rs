@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use duet_client::Client;
 use duet_proto::{NamespaceName, NodeId, Query, Response, limits};
-use duet_report::past;
 use duet_routing::Routed;
 use futures::future::join_all;
 use serde::Deserialize;
@@ -13,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::failure::Failure;
 
-/// The time for the answers of one pulse. A node that has died must not blur the timeline.
+/// The time for the answers of one pulse. A node that has died must not blur the timeline. The next count of a late node makes up for it.
 const PULSE: Duration = Duration::from_millis(250);
 
 #[derive(Deserialize)]
@@ -23,7 +22,7 @@ pub(crate) struct PulseQuery {
     nodes: Vec<NodeId>,
 }
 
-/// Returns the writes and the reads that each node has answered since its start, and the state of the switch. The page draws
+/// Returns the writes and the reads that each node has answered since its start. The page draws
 /// the differences. It sends no requests of its own to the namespace.
 pub(crate) async fn pulse(client: &Client, PulseQuery { namespace, nodes }: PulseQuery) -> Result<Value, Failure> {
     let count = async |node: &NodeId| {
@@ -37,11 +36,5 @@ pub(crate) async fn pulse(client: &Client, PulseQuery { namespace, nodes }: Puls
             answered.map_or((0, 0), |it| (it.written, it.took.iter().sum::<u64>().saturating_sub(it.refused)));
         Some((node.to_string(), json!([written, done.saturating_sub(written)])))
     };
-    let admin = client.admin().timeout(PULSE);
-    let (counts, info) =
-        tokio::join!(join_all(nodes.iter().take(limits::NODES).map(count)), admin.switch(namespace.as_str()));
-    Ok(json!({
-        "counts": Map::from_iter(counts.into_iter().flatten()),
-        "switches": info.ok().as_ref().map(past::Document::of),
-    }))
+    Ok(Map::from_iter(join_all(nodes.iter().take(limits::NODES).map(count)).await.into_iter().flatten()).into())
 }

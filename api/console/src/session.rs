@@ -9,7 +9,14 @@ use hyper::StatusCode;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned, de::Error as _};
 use serde_json::Value;
 
-use crate::{Recorder, audit, failure::Failure, folder, listing, pulse::pulse, quotas, state::Observer};
+use crate::{
+    Recorder, audit, deleted,
+    failure::Failure,
+    folder, listing,
+    pulse::pulse,
+    quotas,
+    state::{self, Observer},
+};
 
 /// A user's client, and the last state that the user has seen.
 #[derive(Debug)]
@@ -42,6 +49,9 @@ impl Session {
         let client = &self.client;
         match name {
             "state" => self.observer.state(client, read(body)?).await,
+            "details" => Ok(state::details(client, read(body)?).await),
+            "switches" => state::switches(client, read(body)?).await,
+            "deleted" => deleted::list(client, read(body)?).await,
             "keys" => listing::list(client, read(body)?).await,
             "pulse" => pulse(client, read(body)?).await,
             "count" => folder::count(client, read(body)?).await,
@@ -57,7 +67,8 @@ impl Session {
 
 /// Reads the arguments of a call.
 pub(crate) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
-    serde_json::from_slice(body).map_err(Failure::invalid)
+    // Unlike those of a text, the errors of a value name no line and column.
+    serde_json::from_slice(body).and_then(serde_json::from_value).map_err(Failure::invalid)
 }
 
 /// Bytes that travel as escaped text.

@@ -13,17 +13,15 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::{
     sync::Mutex,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
 
-use crate::{affected::affected, failure::Failure};
+use crate::failure::Failure;
 
 /// The tabs of a user share a sample of this age.
 const FRESH: Duration = Duration::from_millis(500);
 /// Rates over a longer time say nothing of the present.
 const STALE: Duration = Duration::from_secs(30);
-/// The time for answers of the catalog. Without its quorum, the state must still arrive.
-const ASIDE: Duration = Duration::from_millis(700);
 /// The time for members to follow a switch, before their differences count as problems.
 const FOLLOW: Duration = Duration::from_millis(300);
 
@@ -52,8 +50,7 @@ impl Observer {
         client: &Client,
         StateQuery { namespace }: StateQuery,
     ) -> Result<Value, Failure> {
-        let (sample, details) = tokio::join!(self.sample(client), details(client, namespace.as_ref()));
-        let sample = sample?;
+        let sample = self.sample(client).await?;
         let Sample { report, me, by_namespace, by_node, .. } = &*sample;
         let traffic =
             |row: &NamespaceRow| by_namespace.as_ref().map(|all| all.get(&row.name).copied().unwrap_or_default());
@@ -71,11 +68,14 @@ impl Observer {
                 "certificate_s": node.certificate_ends,
             })
         };
+        let mode = |row: &NamespaceRow| {
+            let copy = report.centre.iter().flat_map(|centre| &centre.copies).find(|copy| copy.namespace == row.name);
+            copy.and_then(|copy| copy.mode).unwrap_or(row.mode)
+        };
         let line = |row: &NamespaceRow| {
             let replicas = || row.members.iter().filter_map(|member| member.replica.as_ref());
-            let copy = report.centre.iter().flat_map(|centre| &centre.copies).find(|copy| copy.namespace == row.name);
             json!({
-                "name": row.name, "mode": copy.and_then(|copy| copy.mode).unwrap_or(row.mode), "phase": row.phase,
+                "name": row.name, "mode": mode(row), "phase": row.phase,
                 "members": row.members.len(), "answering": replicas().count(),
                 "keys": replicas().map(|replica| replica.keys).max(),
                 "traffic": traffic(row),
@@ -86,14 +86,15 @@ impl Observer {
         Ok(json!({
             "cluster": report.cluster,
             "me": me,
-            "affected": affected(report, by_namespace.as_ref()),
+            "verdict": report.verdict(by_namespace.as_ref()),
+            "conflicts": report.conflicts,
             "problems": report.problems,
             "notes": report.notes,
             "deferred": report.deferred,
             "centre": report.centre,
             "nodes": Vec::from_iter(report.nodes.iter().map(node)),
             "namespaces": Vec::from_iter(report.namespaces.iter().map(line)),
-            "namespace": shown.map(|row| json!({ "row": row, "traffic": traffic(row), "details": details })),
+            "namespace": shown.map(|row| json!({ "row": row, "mode": mode(row), "traffic": traffic(row) })),
         }))
     }
 
@@ -121,26 +122,34 @@ impl Observer {
                     between(slice::from_ref(node))?.values().map(|traffic| traffic.per_second).sum::<f64>(),
                 ))
             }));
-            report.add_differences(&before.report.differences());
+            report.compare_with(&before.report);
         }
         let me = me?;
         Ok(last.insert(Arc::new(Sample { at, report, me, by_namespace, by_node })).clone())
     }
 }
 
-/// Returns the settings of a namespace. Each part is null if the user may not see it, or if it does not arrive in time.
-async fn details(client: &Client, name: Option<&NamespaceName>) -> Value {
-    let Some(name) = name else { return Value::Null };
-    let admin = client.admin().timeout(ASIDE).or_local();
+#[derive(Deserialize)]
+pub(crate) struct DetailsQuery {
+    namespace: NamespaceName,
+}
+
+/// Returns the present and the earlier switches of a namespace.
+pub(crate) async fn switches(client: &Client, DetailsQuery { namespace }: DetailsQuery) -> Result<Value, Failure> {
+    Ok(json!(past::Document::of(&client.admin().switch(namespace.as_str()).await?)))
+}
+
+/// Returns the settings of a namespace. Each part is null if the user may not see it, or if no node tells it.
+pub(crate) async fn details(client: &Client, DetailsQuery { namespace: name }: DetailsQuery) -> Value {
+    let admin = client.admin().or_local();
     let (switches, history, usage, storage) = tokio::join!(
         admin.switch(name.as_str()),
         admin.history(name.as_str()),
-        timeout(2 * ASIDE, client.usage(Some(name.as_str()))),
-        timeout(2 * ASIDE, client.storage(Some(name.as_str())))
+        client.usage(Some(name.as_str())),
+        client.storage(Some(name.as_str()))
     );
-    let storage = storage.ok().and_then(Result::ok).unwrap_or_default();
-    let usage = usage.ok().and_then(Result::ok).unwrap_or_default();
-    let (quota, used) = used(&usage, &storage).remove(name).unzip();
+    let (usage, storage) = (usage.unwrap_or_default(), storage.unwrap_or_default());
+    let (quota, used) = used(&usage, &storage).remove(&name).unzip();
     let told = || usage.values().flatten().flatten();
     json!({
         "switches": switches.ok().as_ref().map(past::Document::of),

@@ -164,12 +164,17 @@ impl Call {
                 self.namespace()?.routing().run(op).await.map(|answer| answer.outcome).map_err(Problem::from)
             }
             Defer::Allowed if !has_key => Ok(Box::pin(self.namespace()?.routing().run_or_defer(op)).await?.outcome),
-            _ => Box::pin(idempotency::run(self, op, defer)).await,
+            _ => Box::pin(idempotency::run(self, op, RequestOptions { defer, ..RequestOptions::default() })).await,
         };
         let outcome = match (outcome, local) {
             (Err(refusal), Some(op)) if refusal.code() == "unsupported" => {
                 let options = RequestOptions { compares_locally: true, ..RequestOptions::default() };
-                Box::pin(self.namespace()?.routing().run_with(op, &options)).await?.outcome
+                let routing = self.namespace()?.routing();
+                // The copy of a site looks strong, so its clients retry such a write.
+                match has_key && routing.mode() == Some(duet_proto::Mode::Strong) {
+                    true => Box::pin(idempotency::run(self, op, options)).await?,
+                    false => Box::pin(routing.run_with(op, &options)).await?.outcome,
+                }
             }
             (outcome, _) => outcome?,
         };

@@ -39,7 +39,8 @@ pub(crate) fn attempt(call: &Call) -> Result<Option<(NamespaceId, WriteId)>, Pro
 }
 
 /// Runs a write whose request has one of the headers.
-pub(crate) async fn run(call: &Call, op: Op, defer: Defer) -> Result<Outcome, Problem> {
+pub(crate) async fn run(call: &Call, op: Op, options: RequestOptions) -> Result<Outcome, Problem> {
+    let defer = options.defer;
     let namespace = call.namespace()?;
     let key = call.header(&KEY)?.unwrap_or_default();
     let user = call.user.id.as_bytes();
@@ -53,13 +54,12 @@ pub(crate) async fn run(call: &Call, op: Op, defer: Defer) -> Result<Outcome, Pr
     let Some((id, number)) = attempt(call)? else {
         // A client that knew the session could declare its writes answered, and so block the user.
         let session = idempotency::session(&[b"key", user, &secret(call, namespace, defer).await?]);
-        return once(namespace, session, key, op, defer).await;
+        return once(namespace, session, key, op, options).await;
     };
     let number = WriteId { session: idempotency::session(&[b"attempt", user, key]), ..number };
     if position(namespace, defer).await?.id > id {
         return Err(Error::SessionExpired { floor: 0, seen: number.seen }.into());
     }
-    let options = RequestOptions { defer, ..RequestOptions::default() };
     Ok(namespace.routing().run_numbered(op, number, Some(&options)).await?.outcome)
 }
 
@@ -81,10 +81,11 @@ async fn once(
     session: SessionId,
     key: &[u8],
     op: Op,
-    defer: Defer,
+    options: RequestOptions,
 ) -> Result<Outcome, Problem> {
+    let defer = options.defer;
     let sequence = idempotency::sequence(key, &op);
-    let options = RequestOptions { has_idempotency_key: true, defer, ..RequestOptions::default() };
+    let options = RequestOptions { has_idempotency_key: true, ..options };
     let adds = op.typed_actions().any(|action| matches!(action, TypedAction::Add(..)));
     for _ in 0..ROUNDS {
         let known = position(namespace, defer).await?;

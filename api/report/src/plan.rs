@@ -159,7 +159,7 @@ impl Plan {
             all.iter().copied().filter(|node| !look.excused(*node) && !fit.contains(node)).collect();
         let majority = all.len() / 2 + 1;
         if all.len() - self.without.len().min(all.len()) < majority {
-            self.blocks.push("the remaining replicas are no majority; leave out fewer with --without".into());
+            self.blocks.push("the remaining replicas are no majority; leave out fewer".into());
         } else if fit.len() < majority {
             let why = format!(
                 "only {} of {} replicas can take part, but {majority} must: {}",
@@ -167,7 +167,7 @@ impl Plan {
                 all.len(),
                 look.reasons(&away)
             );
-            self.blocks.push(format!("{why}. --without does not help here. Clients can still write"));
+            self.blocks.push(format!("{why}. Leaving out nodes does not help here. Clients can still write"));
         } else if fit.len() < self.needed {
             let list =
                 all.iter().filter(|node| !fit.contains(node)).map(ToString::to_string).collect::<Vec<_>>().join(",");
@@ -202,7 +202,7 @@ impl Plan {
 
     fn hindered_while_strong(&mut self, look: &Look<'_>) {
         if !self.without.is_empty() {
-            self.blocks.push("--without is not needed: any quorum completes a switch to eventual".into());
+            self.blocks.push("no node need be left out: any quorum completes a switch to eventual".into());
         }
         let members = look.info.namespace.members.len();
         let copies = self.copies;
@@ -587,7 +587,7 @@ mod tests {
             (1, &[3][..], &[][..], Some("With --without 3, the switch does not wait"), None),
             (2, &[3], &[], None, Some("waits one second for node 3 and then continues")),
             (1, &[3], &[3], None, Some("writes that only node 3 may have")),
-            (1, &[2], &[3], Some("--without does not help"), None),
+            (1, &[2], &[3], Some("Leaving out nodes does not help"), None),
             (1, &[], &[2, 3], Some("no majority"), None),
             (1, &[], &[9], Some("node 9 holds no replica"), None),
             (1, &[3], &[9], Some("With --without 3, the switch"), None),

@@ -16,6 +16,8 @@ mod links;
 mod quotas;
 mod redundancy;
 mod summary;
+mod troubles;
+mod verdict;
 mod zones;
 
 use std::collections::BTreeMap;
@@ -23,7 +25,7 @@ use std::collections::BTreeMap;
 use duet_client::{SwitchInfo, UpgradeInfo};
 use duet_proto::{
     Answered, EventualStatus, GroupRole, Mode, NamespaceId, NamespaceInfo, NamespaceStatus, NodeId, NodeInfo,
-    NodeStatus, Phase, QuorumHealth, Quota, Topology, Zone,
+    NodeStatus, Phase, QuorumHealth, Topology, Zone,
     readable::{count, size, span},
 };
 use serde::Serialize;
@@ -35,6 +37,9 @@ pub use self::{
     eventual::{Convergence, Eventual},
     quotas::{Quotas, Used, used},
     redundancy::Redundancy,
+    summary::Extent,
+    troubles::Trouble,
+    verdict::{Level, Verdict},
     zones::ZoneRow,
 };
 use crate::{
@@ -74,7 +79,7 @@ pub struct Report {
     pub upgrade: Option<Plan>,
     /// The quotas and the use of the namespaces that have any.
     #[serde(skip)]
-    pub quotas: BTreeMap<String, (Quota, Used)>,
+    pub quotas: BTreeMap<String, (Quotas, Used)>,
     /// Whether the catalog exists. A client without rights sees no namespace even then.
     #[serde(skip)]
     exists: bool,
@@ -296,6 +301,12 @@ impl Report {
         rows.filter_map(|row| Some((row.id, eventual::difference(row)?))).collect()
     }
 
+    /// Adds the problems that show only over time.
+    pub fn compare_with(&mut self, earlier: &Report) {
+        self.add_differences(&earlier.differences());
+        self.add_behind(&earlier.behind);
+    }
+
     /// Adds the namespaces that had the same differences in an earlier report.
     pub fn add_differences(&mut self, before: &BTreeMap<u64, Vec<String>>) {
         for (id, _) in self.differences().iter().filter(|(id, digests)| before.get(id) == Some(digests)) {
@@ -344,10 +355,10 @@ impl Report {
         lines
     }
 
-    /// Returns a summary that fits a screen, with the problems first.
+    /// Returns the verdict, what to do, and the nodes and namespaces.
     #[must_use]
-    pub fn summary(&self) -> String {
-        summary::render(self)
+    pub fn summary(&self, extent: Extent) -> String {
+        summary::render(self, extent)
     }
 
     /// The report as tables and lines.
@@ -393,8 +404,20 @@ fn strong<'a>(namespaces: impl Iterator<Item = &'a NamespaceRow>) -> String {
     let rows = namespaces.flat_map(|namespace| {
         namespace.members.iter().enumerate().map(|(at, member)| member_cells(namespace, member, at == 0))
     });
-    let headers =
-        ["NAMESPACE", "MODE", ">EPOCH", "QUORUM", "NODE", "ROLE", ">TERM", ">APPLIED", ">LAG", ">KEYS", "DIGEST", ""];
+    let headers = [
+        "NAMESPACE",
+        "MODE",
+        ">EPOCH",
+        "QUORUM",
+        "NODE",
+        "ROLE",
+        ">TERM",
+        ">APPLIED",
+        ">LAG",
+        ">RECORDS",
+        "DIGEST",
+        "",
+    ];
     table(&headers, rows)
 }
 

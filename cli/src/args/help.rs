@@ -19,6 +19,23 @@ pub(super) const GROUPS: [(&str, &[&str]); 7] = [
     ("Security", &["whoami", "client", "invitation", "user", "role", "grant", "revoke", "audit", "pki"]),
 ];
 
+/// The commands of every day, for `duet --help`.
+const EVERYDAY: [(&str, &str); 13] = [
+    ("playground", "Run a cluster on this machine until Ctrl-C"),
+    ("context", "Choose the cluster that the other commands use"),
+    ("ns", "Create, list, switch and delete namespaces"),
+    ("put, get, del", "Write, read or delete a value"),
+    ("scan, watch", "List keys, or follow their changes"),
+    ("add, set, map", "Change or read a counter, a set or a map"),
+    ("deferred", "See the writes that wait or were refused"),
+    ("status, web", "Check the cluster here, or in a browser"),
+    ("node, site", "Invite, list and remove servers and sites"),
+    ("client, grant", "Give a program its identity and its permissions"),
+    ("import, export", "Read or write a file of records"),
+    ("snapshot", "Save or restore the cluster"),
+    ("rewind", "Put keys back as they were"),
+];
+
 /// Adds details and examples to all commands below one, whose full name is `path`.
 pub(super) fn with_texts(command: Command, path: &str) -> Command {
     command.mut_subcommands(|inner| {
@@ -26,6 +43,17 @@ pub(super) fn with_texts(command: Command, path: &str) -> Command {
         let lines: String = examples(&path).take(SHOWN_EXAMPLES).flat_map(|line| ["\n  ", line]).collect();
         with_texts(append(with_details(inner, &path), &format!("Examples:{lines}")), &path)
     })
+}
+
+/// Returns the help that fits one screen.
+pub(crate) fn first_screen() -> String {
+    let commands = String::from_iter(EVERYDAY.map(|(names, purpose)| format!("  {names:<16}{purpose}\n")));
+    format!(
+        "{}\n\nUsage: duet COMMAND [--context NAME] [--json]\n\n{commands}\n\
+         `duet COMMAND --help` explains a command, with examples.\n\
+         `duet help --all` lists all commands, options and exit codes.\n",
+        super::command().get_about().map(ToString::to_string).unwrap_or_default()
+    )
 }
 
 /// Returns the definition for `--help`. Manual pages and completion scripts keep the global options with each command.
@@ -52,7 +80,7 @@ pub(crate) fn for_terminal() -> Command {
 }
 
 fn without_globals(command: Command) -> Command {
-    append(command, "`duet --help` lists the options for the connection and the output.")
+    append(command, "`duet help --all` lists the options for the connection and the output.")
         .mut_args(|argument| if argument.is_global_set() { argument.hide(true) } else { argument })
         .mut_subcommands(without_globals)
 }
@@ -101,6 +129,15 @@ mod tests {
         names.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(names, grouped);
+    }
+
+    #[test]
+    fn the_first_screen_fits_and_names_real_commands() {
+        let text = first_screen();
+        assert!(text.lines().count() < 24 && text.lines().all(|line| line.len() <= 80), "{text}");
+        for name in EVERYDAY.iter().flat_map(|(names, _)| names.split(", ")) {
+            assert!(command().find_subcommand(name).is_some(), "{name}");
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 import { Outbox } from "./outbox.js";
 import { Slots } from "./slots.js";
 import { UnsettledWrites } from "./unsettled.js";
+import { Waiters } from "./waiting.js";
 import type { ClusterClock } from "./clock.js";
 import type { Request } from "./transport.js";
 import type { Effect } from "./unsettled.js";
@@ -20,6 +21,8 @@ declare class Writes {
     /** @type {string | null} The position for the next write, or `null` if the namespace is eventual. */
     position: string | null;
     outbox: Outbox;
+    /** The calls that wait for the end of a write. */
+    ends: Waiters;
     /** Returns the number of a new write. */
     begin(): number;
     /** @param {number} number */

@@ -61,6 +61,30 @@ fn deferred_writes_are_shown_run_again_and_dismissed() -> Result<()> {
     browse(Cluster::start(Layout::local(3))?, "deferred.js", "keyboard")
 }
 
+#[test]
+#[ignore = "make test-all: needs other programs"]
+fn wrong_edits_ttls_and_permissions_need_no_terminal() -> Result<()> {
+    browse(Cluster::start(Layout::local(1))?, "repairs.js", "keyboard")
+}
+
+#[test]
+#[ignore = "make test-all: needs other programs"]
+fn late_failed_and_lost_answers_mislead_no_page() -> Result<()> {
+    browse(Cluster::start(Layout::local(3))?, "answers.js", "web")
+}
+
+#[test]
+#[ignore = "make test-all: needs other programs"]
+fn late_failed_and_lost_answers_mislead_no_user_with_a_login() -> Result<()> {
+    browse_node("answers.js")
+}
+
+#[test]
+#[ignore = "make test-all: needs other programs"]
+fn late_failed_and_lost_answers_mislead_no_page_of_a_cut_off_node() -> Result<()> {
+    browse(Cluster::start(Layout::local(3))?, "answers.js", "cut-off")
+}
+
 /// Runs a script against the console that node 1 serves.
 fn browse_node(script: &str) -> Result<()> {
     let port = Port::claim()?;

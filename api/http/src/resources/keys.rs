@@ -30,7 +30,7 @@ pub(crate) async fn get(call: &Call) -> Answer {
         return Err(Error::CompareFailed { found: Some(entry.stamp) }.into());
     }
     // A waiting write changes the value, but gives it no new version.
-    if call.has_cached(&tag)? && !call.flag("deferred")? {
+    if call.has_cached(&tag)? && entry.stamp != Stamp::default() {
         return versioned(call.namespace()?, entry.stamp, attributes, StatusCode::NOT_MODIFIED);
     }
     versioned(call.namespace()?, entry.stamp, attributes, entry.value)

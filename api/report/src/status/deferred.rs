@@ -103,7 +103,10 @@ mod tests {
         let problem = &report.problems[0];
         assert!(problem.starts_with("node 3 is cut off from the majority since 1970-01-01 00:01:00"), "{problem}");
         assert!(problem.ends_with("it accepts deferred writes to orders; it has 2 waiting writes"), "{problem}");
-        assert!(!report.healthy && report.summary().contains("`duet deferred orders --refused`"));
+        assert!(
+            !report.healthy
+                && report.summary(super::super::Extent::Screen).contains("`duet deferred orders --refused`")
+        );
         assert_eq!(report.nodes[2].cut_off_since_ms, Some(60_000));
         assert_eq!(report.deferred["orders"], DeferredCounts { waiting: 2, refused: 1 });
     }

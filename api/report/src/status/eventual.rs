@@ -173,7 +173,7 @@ pub(super) fn render<'a>(namespaces: impl Iterator<Item = &'a NamespaceRow>) -> 
         "STATE",
         ">LAG",
         ">WRITES",
-        ">KEYS",
+        ">RECORDS",
         ">TOMBSTONES",
         ">WON",
         ">LOST",

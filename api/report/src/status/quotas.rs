@@ -64,7 +64,7 @@ impl Report {
     /// cluster.
     pub fn add_usage(&mut self, answers: &EachNode<Vec<Usage>>, storage: &EachNode<Vec<Storage>>) {
         for (name, (Quotas { quota, disk }, used)) in used(answers, storage) {
-            self.quotas.insert(name.to_string(), (quota, used));
+            self.quotas.insert(name.to_string(), (Quotas { quota, disk }, used));
             let quotas = [
                 ("bytes", used.bytes.zip(quota.bytes), size as fn(u64) -> String),
                 ("keys", used.keys.zip(quota.keys), count),

@@ -1,4 +1,4 @@
-//! The report on one screen.
+//! The report for people: the verdict and what to do, and then the nodes and the namespaces.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use duet_proto::{
     readable::{count, counted, size, span},
 };
 
-use super::{NamespaceRow, Report, dash, silence_problem, unreachable_problem, word};
+use super::{Level, NamespaceRow, Report, Trouble, Verdict, dash, silence_problem, unreachable_problem, word};
 use crate::{table, text::shorten};
 
 /// The most problems, notes, and rows of each table in the summary.
@@ -19,24 +19,43 @@ const NAME_WIDTH: usize = 28;
 /// The most characters in a line of a problem or a note.
 const WIDTH: usize = 80;
 
-/// Returns a text whose length does not grow with the cluster. Problems come first, also within the tables.
-pub(super) fn render(report: &Report) -> String {
-    let problems = grouped_problems(report);
-    let verdict = match problems.len() {
-        0 => "is healthy".into(),
-        number => format!("has {}", counted(number as u64, "problem")),
+/// The troubles whose causes and commands the summary shows.
+const TROUBLES: usize = 1;
+
+/// The size of a summary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent {
+    /// The verdict and what to do.
+    Verdict,
+    /// One screen, however large the cluster is.
+    Screen,
+    /// All problems, notes, nodes and namespaces, each in one line.
+    Lines,
+}
+
+/// Problems come first, also within the tables.
+pub(super) fn render(report: &Report, extent: Extent) -> String {
+    let most = |on_screen| if extent == Extent::Lines { usize::MAX } else { on_screen };
+    let line = |mark: &str, text: &str| wrap(mark, text, most(WIDTH));
+    let lines = |mark: &str, all: &[String], on_screen, noun| {
+        String::from_iter(all.iter().take(most(on_screen)).map(|text| line(mark, text)))
+            + &rest(all.len(), most(on_screen), noun)
     };
-    let lines = |mark: &str, all: &[String], most, noun| {
-        String::from_iter(all.iter().take(most).map(|line| wrap(mark, line))) + &rest(all.len(), most, noun)
-    };
-    let problems = lines("✗", &problems, PROBLEMS, "problem");
+
+    let Verdict { level, text, troubles } = report.verdict(None);
+    let mut shown = line(if level == Level::Good { "✓" } else { "✗" }, &format!("{}: {text}", report.cluster));
+    for Trouble { effect, cause, help, .. } in troubles.iter().take(most(TROUBLES)) {
+        shown += &line(" ", &format!("{effect} {cause}"));
+        shown.extend(help.iter().map(|(purpose, command)| line(" ", &format!("{purpose}: `{command}`"))));
+    }
+    shown += &lines("✗", &grouped_problems(report), PROBLEMS, "problem");
+    if extent == Extent::Verdict {
+        return shown;
+    }
+
     let notes = lines("·", &report.first_notes(), usize::MAX, "note") + &lines("·", &report.notes, NOTES, "note");
-    format!(
-        "cluster {} {verdict}\n{problems}{notes}\n{}\n{}\nFor everything: duet status --all",
-        report.cluster,
-        nodes(report),
-        namespaces(report)
-    )
+    let (nodes, namespaces) = (nodes(report, most(ROWS)), namespaces(report, most(ROWS)));
+    format!("{shown}{notes}\n{nodes}\n{namespaces}\nFor each replica: duet status --all")
 }
 
 /// Returns the problems. An unreachable node is one problem, however many namespaces lack its replica.
@@ -80,10 +99,10 @@ fn has_enough_replicas(row: &NamespaceRow) -> bool {
     row.members.iter().filter(|member| member.replica.is_some()).count() >= row.copies.max(1) as usize
 }
 
-fn nodes(report: &Report) -> String {
+fn nodes(report: &Report, most: usize) -> String {
     let mut nodes = Vec::from_iter(&report.nodes);
     nodes.sort_by_key(|node| node.reachable && node.disk_full != Some(true) && node.cut_off_since_ms.is_none());
-    let rows = nodes.iter().take(ROWS).map(|node| {
+    let rows = nodes.iter().take(most).map(|node| {
         vec![
             node.id.to_string(),
             shorten(node.address.as_bytes(), NAME_WIDTH),
@@ -92,17 +111,17 @@ fn nodes(report: &Report) -> String {
             node.disk_free.map_or_else(dash, size),
         ]
     });
-    table(&["NODE", "ADDRESS", "STATE", ">UPTIME", ">DISK FREE"], rows) + &rest(nodes.len(), ROWS, "node")
+    table(&["NODE", "ADDRESS", "STATE", ">UPTIME", ">DISK FREE"], rows) + &rest(nodes.len(), most, "node")
 }
 
-fn namespaces(report: &Report) -> String {
+fn namespaces(report: &Report, most: usize) -> String {
     let up = |row: &NamespaceRow| row.members.iter().filter(|member| member.replica.is_some()).count();
     let lacks_leader = |row: &NamespaceRow| row.mode == Mode::Strong && row.leader.is_none();
     let mut all = Vec::from_iter(report.namespaces.iter().filter(|row| row.id != NamespaceId::SYSTEM.0));
     all.sort_by_key(|row| {
         (!row.alarmed() && !lacks_leader(row), up(row) == row.members.len(), row.phase == Phase::Stable)
     });
-    let rows = all.iter().take(ROWS).map(|row| {
+    let rows = all.iter().take(most).map(|row| {
         let keys = row.members.iter().filter_map(|member| Some(member.replica.as_ref()?.keys)).max();
         vec![
             shorten(row.name.as_bytes(), NAME_WIDTH),
@@ -113,11 +132,12 @@ fn namespaces(report: &Report) -> String {
             keys.map_or_else(dash, count),
         ]
     });
-    table(&["NAMESPACE", "MODE", "PHASE", "REPLICAS", ">LEADER", ">KEYS"], rows) + &rest(all.len(), ROWS, "namespace")
+    table(&["NAMESPACE", "MODE", "PHASE", "REPLICAS", ">LEADER", ">RECORDS"], rows)
+        + &rest(all.len(), most, "namespace")
 }
 
 /// Breaks a text into lines that are indented behind a mark. A command in backticks stays whole, so that it can be copied.
-fn wrap(mark: &str, text: &str) -> String {
+fn wrap(mark: &str, text: &str, most: usize) -> String {
     let mut lines = mark.to_owned();
     let mut column = 1;
     let mut in_command = false;
@@ -127,7 +147,7 @@ fn wrap(mark: &str, text: &str) -> String {
     });
     for word in words {
         let width = 1 + word.chars().count();
-        if column > 1 && column + width > WIDTH {
+        if column > 1 && column + width > most {
             lines += "\n ";
             column = 1;
         }
@@ -154,11 +174,11 @@ mod tests {
     fn long_lines_break_between_words_but_not_in_a_command() {
         let fills = "ü".repeat(76);
         let long = "x".repeat(90);
-        assert_eq!(wrap("✗", &format!("{fills} a b")), format!("✗ {fills} a\n  b\n"));
-        assert_eq!(wrap("✗", &format!("{long} a")), format!("✗ {long}\n  a\n"));
+        assert_eq!(wrap("✗", &format!("{fills} a b"), WIDTH), format!("✗ {fills} a\n  b\n"));
+        assert_eq!(wrap("✗", &format!("{long} a"), WIDTH), format!("✗ {long}\n  a\n"));
         let start = &long[..70];
         assert_eq!(
-            wrap("·", &format!("{start} `duet ns list` helps")),
+            wrap("·", &format!("{start} `duet ns list` helps"), WIDTH),
             format!("· {start}\n  `duet ns list` helps\n")
         );
     }
@@ -170,7 +190,7 @@ mod tests {
         report.add_problems(["orders", "carts"].map(|name| silence_problem(name, &[NodeId(3)])));
         let start = "node 3 at host:3 is unreachable: timed out; its replica is missing in 2 namespaces";
         assert_eq!(grouped_problems(&report), [format!("{start}, which all still serve")]);
-        assert!(report.summary().starts_with("cluster test has 1 problem\n"));
+        assert!(report.summary(Extent::Verdict).starts_with("✗ test: Replica missing: orders, carts.\n"));
 
         // Node 2 answers here, so its silence has another cause.
         let other = silence_problem("carts", &[NodeId(2), NodeId(3)]);
@@ -185,10 +205,13 @@ mod tests {
         let mut report = cluster(Mode::Strong, [Some(replica(1, 9, 5)), Some(replica(2, 9, 5)), None]);
         let other = NamespaceRow { name: "x".repeat(100), ..healthy.namespaces[0].clone() };
         report.namespaces.splice(..0, vec![other; 305]);
-        let text = report.summary();
+        let text = report.summary(Extent::Screen);
         let lines = Vec::from_iter(text.lines());
-        assert!(lines.len() <= 24 && lines[1].starts_with("✗ node 3"), "{text}");
+        assert!(
+            lines.len() <= 24 && lines[0].ends_with("Replica missing: orders.") && text.contains("\n✗ node 3"),
+            "{text}"
+        );
         assert!(lines.iter().all(|line| line.chars().count() <= 80), "{text}");
-        assert!(text.contains("KEYS\norders") && text.contains("and 301 more namespaces"), "{text}");
+        assert!(text.contains("RECORDS\norders") && text.contains("and 301 more namespaces"), "{text}");
     }
 }

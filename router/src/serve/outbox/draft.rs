@@ -122,7 +122,8 @@ impl Draft<'_> {
         planted_bug!(cluster, RetriesAreFirstCopies, may_have_run = false);
         if self.has_terms {
             // A new TTL travels as a put of the shown value, which must not replace any other one.
-            let renews = || request.op.actions().iter().any(|action| matches!(action, Action::Update { .. }));
+            let renews =
+                || request.op.actions().iter().any(|action| matches!(action, Action::Update { value: None, .. }));
             let written_ms = (self.write.is_eventual && !renews()).then_some(entry.deferred_ms);
             entry.terms = Some(Terms { seen, failed: None, may_have_run, written_ms });
         } else {

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Attributes, BatchResult, Body, Element, Entry, Error, Expiry, ItemScan, KeyRange, Lifetime,
-    Mode, Op, Outcome, Record, Resource, ScanLimit, Stamp, TypedAction, deferred::Intent, limits, number,
-    readable::quoted,
+    Action, ActionResult, Attributes, BatchResult, Body, Condition, DataRequest, Element, Entry, Error, Expect,
+    Expiry, ItemScan, KeyRange, Lifetime, Mode, Op, Outcome, Record, Resource, ScanLimit, Stamp, Test, TypedAction,
+    deferred::Intent, limits, number, parts, readable::quoted,
 };
 use duet_typed::{Fault, Rows};
 
@@ -19,8 +19,12 @@ use super::{lists::Overlaid, overlay::WAITING};
 const DELETED: usize = limits::TXN_OPS / 4;
 
 /// Returns the changes of a write, and its answer.
-pub(super) fn run(rows: &Overlaid<'_>, op: &Op, now_ms: u64) -> Result<(Intent, Outcome), Fault> {
-    if op.is_conditional() {
+pub(super) fn run(rows: &Overlaid<'_>, request: &DataRequest, now_ms: u64) -> Result<(Intent, Outcome), Fault> {
+    let op = &request.op;
+    // This is how the HTTP API keeps a TTL in what it takes for a strong namespace.
+    let keeps_ttl =
+        matches!(op.actions(), [Action::If { .. }, Action::Update { value: Some(_), .. }, Action::Put { .. }]);
+    if op.is_conditional() && !request.options.compares_locally && !keeps_ttl {
         return Err(unsupported("conditions and transactions need a strong namespace"));
     }
     let mut run = Run {
@@ -31,7 +35,10 @@ pub(super) fn run(rows: &Overlaid<'_>, op: &Op, now_ms: u64) -> Result<(Intent, 
         additions: BTreeMap::new(),
         changes: Vec::new(),
     };
-    let results = op.as_batch().iter().map(|action| run.action(action)).collect::<Result<_, _>>()?;
+    let results = run.actions(op.as_batch().to_vec())?;
+    if let (Op::CompareAndSet { mutation, .. }, [ActionResult::If { held: false }]) = (op, &results[..]) {
+        return Err(Error::CompareFailed { found: run.value(&mutation.key)?.map(|record| record.stamp) }.into());
+    }
 
     let intent = match run.changes.is_empty() {
         true => Intent::default(),
@@ -55,6 +62,41 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
+    fn actions(&mut self, mut actions: Vec<Action>) -> Result<Vec<ActionResult>, Fault> {
+        let mut results = Vec::new();
+        while let [Action::If { conditions, then, otherwise, .. }, rest @ ..] = &actions[..] {
+            let parts = parts(rest, *then, *otherwise).ok_or_else(|| unsupported("a condition lacks its parts"))?;
+            let held = conditions.iter().try_fold(true, |held, it| Ok::<_, Fault>(held && self.holds(it)?))?;
+            results.push(ActionResult::If { held });
+            actions = [if held { parts.then } else { parts.otherwise }, parts.after].concat();
+        }
+        for action in &actions {
+            results.push(self.action(action)?);
+        }
+        Ok(results)
+    }
+
+    /// Decides a condition by what the site shows. A value that a waiting write has changed fits no version.
+    fn holds(&self, Condition { range, test }: &Condition) -> Result<bool, Fault> {
+        let key = range.only_key().ok_or_else(|| unsupported("a condition must name one key"))?;
+        Ok(match test {
+            Test::State(Expect::Absent) => self.value(key)?.is_none(),
+            Test::State(Expect::Present) => self.value(key)?.is_some(),
+            Test::State(Expect::Stamp(stamp)) => {
+                *stamp != Stamp::default() && self.value(key)?.is_some_and(|record| record.stamp == *stamp)
+            }
+            Test::Value(comparison, other) => {
+                self.value(key)?.as_ref().and_then(Record::live).is_some_and(|value| comparison.holds(value, other))
+            }
+            Test::Element(kind, name, check) => {
+                let item =
+                    duet_typed::get(self.rows, &Element { key: key.clone(), kind: *kind, name: name.clone() })?;
+                check.holds_for(item.as_ref().map(|item| &item.value), item.as_ref().map(|item| item.stamp))
+            }
+            _ => return Err(unsupported("conditions on revisions and leases need a strong namespace")),
+        })
+    }
+
     fn action(&mut self, action: &Action) -> Result<ActionResult, Fault> {
         match action {
             Action::Read { range, keys_only, .. } if let Some(key) = range.only_key() => {
@@ -65,6 +107,10 @@ impl Run<'_> {
             Action::Update { key, value: None, lifetime: Some(lifetime) } => {
                 let value = self.value(key)?.and_then(|record| record.live().cloned());
                 self.put(key, value.ok_or(Error::CompareFailed { found: None })?, *lifetime)
+            }
+            Action::Update { key, value: Some(value), lifetime: None } => {
+                let left_ms = self.end_of(key)?.map(|end_ms| end_ms.saturating_sub(self.now_ms).max(1));
+                self.put(key, value.clone(), left_ms.map_or(Lifetime::Unlimited, Lifetime::Millis))
             }
             Action::Delete { range, limit } => self.delete(range, *limit, true),
             Action::Typed(TypedAction::Clear { key }) => self.delete(&KeyRange::key(key.clone()), 1, false),
@@ -77,6 +123,10 @@ impl Run<'_> {
         let shown = || self.rows.get(key).map(|found| found.filter(|record| record.live().is_some()));
         let found = self.plain.get(key).cloned().map_or_else(shown, Ok)?;
         Ok(found.map(|record| Record { stamp: version(record.stamp), ..record }))
+    }
+
+    fn end_of(&self, key: &Bytes) -> Result<Option<u64>, Fault> {
+        Ok(self.value(key)?.and_then(|record| record.deadline()))
     }
 
     fn put(&mut self, key: &Bytes, value: Bytes, lifetime: Lifetime) -> Result<ActionResult, Fault> {

@@ -310,7 +310,7 @@ impl Turn<'_> {
         let copy = cluster.copy(&outbox.rows.name);
         let whole = OptionFuture::from(copy.as_ref().map(|copy| copy.whole())).await.transpose()?;
         let now_ms = cluster.clock.latest_ms();
-        let ran = immediate::run(&Overlaid::open(cluster, outbox, store, write.id)?, &write.request.op, now_ms);
+        let ran = immediate::run(&Overlaid::open(cluster, outbox, store, write.id)?, &write.request, now_ms);
         let (intent, outcome) = ran.map_err(|fault| error_of(cluster, fault))?;
         drop(whole);
         let outcome = Box::new(outcome);

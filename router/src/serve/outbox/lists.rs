@@ -6,8 +6,8 @@ use std::{cell::RefCell, iter, sync::Arc};
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Answer, BatchResult, Cursor, DataRequest, Element, Entry, EpochId, Error, KeyRange,
-    KeyScan, Listed, Meta, Mode, NamespaceId, Op, Outcome, Record, Resource, ScanLimit, Stamp,
+    Action, ActionResult, Answer, Attributes, BatchResult, Body, Cursor, DataRequest, Element, Entry, EpochId, Error,
+    Expiry, KeyRange, KeyScan, Listed, Meta, Mode, NamespaceId, Op, Outcome, Record, Resource, ScanLimit, Stamp,
     deferred::Mark,
     limits, next_key,
     portion::PAGE_BYTES,
@@ -212,9 +212,12 @@ impl<'a> Overlaid<'a> {
             Some(element) if self.life(&element.key)?.hides(Some(&effects[1])) => None,
             _ => value_after(&effects, self.mark, self.now_ms, replica)?,
         };
+        let ends_ms = effects[1].ends_ms.filter(|end_ms| *end_ms < u64::MAX && element.is_none());
         let part = Part { writer: Writer::default(), slot: Slot::Value };
         let key = element.map_or_else(|| target.clone(), |element| row::part_key(&element, part));
-        Ok(Some((key, value.map_or(Record::tombstone(WAITING), |value| Record::value(WAITING, value)))))
+        let attributes = Attributes { expiry: ends_ms.map(Expiry::At), revisions: None };
+        let record = |value| Record { stamp: WAITING, body: Body::new(value, attributes) };
+        Ok(Some((key, value.map_or(Record::tombstone(WAITING), record))))
     }
 
     fn life(&self, key: &[u8]) -> Result<WaitingLife, Fault> {

@@ -1,5 +1,5 @@
 //! Clients in five languages while their namespace is switched to eventual and back. What each of them does is in
-//! `docs/etcd-clients.md`.
+//! `docs/etcd.md`.
 //!
 //! The programs do the same: they count in a key, read and watch it, keep a value with a lease, and hold a lock that
 //! another session tries to get. They print a line for each success, such as `put 17`, and for each error.

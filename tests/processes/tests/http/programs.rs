@@ -2,7 +2,7 @@
 
 use std::{fs, process::Command};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use duet_kit::{Layout, Link, binary, leader, root, test_binary, tools};
 use tempfile::TempDir;
 
@@ -75,6 +75,15 @@ fn the_programs_of_the_manual_run_against_a_playground() -> Result<()> {
         for program in blocks("languages.md", language) {
             fs::write(folder.path().join(file), program)?;
             assert_eq!(shell(command)?, "one cake\n", "{language}");
+        }
+        for recipe in
+            ["python", "typescript"].contains(&language).then(|| blocks("recipes.md", language)).into_iter().flatten()
+        {
+            let (_, expected) = recipe.split_once(" prints: ").context("a recipe does not say what it prints")?;
+            fs::write(folder.path().join(file), &recipe)?;
+            shell(&format!("'{}' ns create app", binary("duet")?.display()))?;
+            assert_eq!(shell(command)?, expected, "{recipe}");
+            shell(&format!("'{}' ns delete app --yes", binary("duet")?.display()))?;
         }
     }
     assert_eq!(

@@ -41,7 +41,7 @@ impl Machine {
         Ok(Machine { home: TempDir::new()?, network: host.namespace.clone(), ports, daemon: None })
     }
 
-    /// Starts a cluster of one node as `docs/manual-setup.md` does.
+    /// Starts a cluster of one node as `docs/certificates.md` does.
     fn by_hand() -> Result<Machine> {
         let mut a = Machine::new()?;
         let address = a.address();

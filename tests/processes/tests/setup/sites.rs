@@ -176,17 +176,25 @@ fn the_till_of_the_manual_sells_with_and_without_its_link() -> Result<()> {
 fn the_console_shows_the_fleet_and_the_link_of_a_site() -> Result<()> {
     let [mut office, shop] = open_shop()?;
     office.run("duet site invite shop-2")?;
-    let browse = |machine: &Machine, place| {
-        let mut script = node_script(&root().join("tests/console/sites.js"))?;
+    office.run("duet ns create carts --mode eventual; duet grant carts --to shop-1 --read --write")?;
+    office.run("duet put stock note first; duet put carts note first --ttl 1h; duet add carts visits 100")?;
+    shop.await_output("duet get stock note --local; duet get carts visits", "first\n100")?;
+    let browse = |machine: &Machine, script, place| {
+        let mut script = node_script(&root().join("tests/console").join(script))?;
         script.env("DUET", binary("duet")?).env("CHROMIUM", installed("chromium")?);
         script.env("XDG_CONFIG_HOME", machine.path(".config")).stdin(Stdio::null());
         ensure!(script.arg(place).status()?.success(), "the script has failed at the {place}");
         Ok(())
     };
-    browse(&office, "centre")?;
+    browse(&office, "sites.js", "centre")?;
     office.kill();
     shop.await_link(false)?;
-    browse(&shop, "site")
+    browse(&shop, "sites.js", "site")?;
+    browse(&shop, "answers.js", "site")?;
+
+    // The edits have kept the TTL.
+    office.start()?;
+    office.await_output("duet get carts visits; duet export carts - | grep -c 'losing.*expires_ms'", "103\n1")
 }
 
 /// Returns the first block of a language in the page on sites.

@@ -200,7 +200,9 @@ impl Till {
             ),
             false => {
                 let batch = namespace.batch().add(format!("{name}/item/{number}"), 1).add(count.clone(), 1);
-                batch.put(format!("{name}/last/{}", self.first), number.to_string())
+                // If a put is refused because it may have run, so are the later puts of its key.
+                let doubts = self.writes.iter().filter(|write| write.is_in_doubt()).count();
+                batch.put(format!("{name}/last/{}/{doubts}", self.first), number.to_string())
             }
         };
 
