@@ -107,7 +107,7 @@ export function pastPane(namespace, key, showValue, changed) {
         { key: one.version },
         h("p.quiet", `${moment(one.writtenMs)} · revision\u00a0${one.revision}`),
         showValue(one, `Revision ${one.revision}`),
-        one.version !== now.version && h("button.small", { onclick: () => putBack(one, now), "aria-label": `Put revision ${one.revision} back` }, "Put back"),
+        one.version !== now.version && h("button.small", { onclick: () => putBack(one, now), "aria-label": `Put back revision ${one.revision}` }, "Put back"),
       );
     return [
       h("h3", { id: "past", tabindex: -1 }, "History"),

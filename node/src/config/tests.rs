@@ -266,8 +266,9 @@ fn the_example_file_has_the_real_defaults() {
         .map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).unwrap_or(line).to_owned() + "\n")
         .collect();
     assert_eq!(set.matches(" = ").count(), KEYS.len() + 5, "every key is there once, founders six times");
-    // This key has no default, and contradicts that of `renew`.
-    let whole = resolve(&set.replace("\nca_key = ", "\n#ca_key = "), &[]).unwrap();
+    // These keys have no default, and contradict `renew` and the founders.
+    let set = set.replace("\nca_key = ", "\n#ca_key = ").replace("\naddresses = ", "\n#addresses = ");
+    let whole = resolve(&set, &[]).unwrap();
     let disk = Disk { cache_bytes: None, ..whole.disk };
     let tls = bare.tls.clone();
     let audit = whole.audit.clone().map(|files| duet_gate::Files { folder: bare.data_dir.join("audit"), ..files });
@@ -280,6 +281,7 @@ fn the_example_file_has_the_real_defaults() {
         disk,
         etcd: None,
         web: None,
+        tunnel: None,
         api: None,
         api_users: crate::ApiUsers::default(),
         site: duet_proto::Site { zone: None, ..whole.site },

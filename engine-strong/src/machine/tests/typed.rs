@@ -197,7 +197,9 @@ fn elements(rows: &dyn Rows) -> Elements {
 
 /// Follows the events of a revision, as a watcher does.
 fn follow(known: &mut Elements, changes: &Changeset) {
-    for update in changes.updates.iter().filter(|update| row::is_reserved(&update.key)) {
+    for update in
+        changes.updates.iter().filter(|update| row::is_reserved(&update.key) && !row::is_renewal(&update.key))
+    {
         match (row::element_of(&update.key), update.new.as_ref().and_then(|new| new.value())) {
             (Some(element), Some(value)) => drop(known.insert(element, value.clone())),
             (Some(element), None) => drop(known.remove(&element)),
