@@ -8,7 +8,7 @@ use std::{
 use duet_proto::{
     Action, ActionResult, BatchResult, Error, NodeId, Op, Outcome, TypedAction,
     deferred::{DeferredWrite, Fate, OutboxPage, OutboxRequest, Ticket},
-    sites::Series,
+    sites::{self, Series},
 };
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -280,6 +280,11 @@ impl Namespace {
     /// # Errors
     /// [`ClientError`], also if the node of the ticket does not answer. `Denied` if the client may not read the keys of the write.
     pub async fn deferred_write(&self, ticket: Ticket) -> Result<Option<DeferredWrite>, ClientError> {
+        if sites::is_site(ticket.node)
+            && let Some(page) = self.ask_replicas(ticket.node, OutboxRequest::Find(ticket.number)).await
+        {
+            return Ok(page.into_fate().and_then(Fate::into_write));
+        }
         Ok(self.fate(ticket).await?.and_then(Fate::into_write))
     }
 
@@ -291,7 +296,13 @@ impl Namespace {
         let request = OutboxRequest::Find(ticket.number);
         match self.handle.outbox(ticket.node, ticket.node, request).await {
             Err(error) if error.class() == crate::Class::Retry || error.code() == "node_not_found" => {
-                self.ask_replicas(ticket.node, request).await.and_then(OutboxPage::into_fate).map(Some).ok_or(error)
+                match self.ask_replicas(ticket.node, request).await.map(OutboxPage::into_fate) {
+                    Some(None) if sites::is_site(ticket.node) => {
+                        let why = format!("{ticket} is not listed as refused; only its site knows more about it");
+                        Err(Error::InvalidRequest { why }.into())
+                    }
+                    found => found.flatten().map(Some).ok_or(error),
+                }
             }
             page => Ok(page?.into_fate()),
         }

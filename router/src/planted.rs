@@ -176,6 +176,8 @@ pub enum Planted {
     SitesGoBack,
     /// Lets a site forget the writes that its centre has decided.
     SitesForgetBookedWrites,
+    /// Lets an eventual member refuse the write of a site without asking the others.
+    SitesRefusedByOneMember,
     /// Shows each page of a comparison at once.
     SitesShowPages,
     /// Numbers the writes of a site on from those on its disk.

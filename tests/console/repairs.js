@@ -34,6 +34,15 @@ async function setTtls(page, user) {
   assert.equal(hoursLeft("login"), 5);
 }
 
+async function keepTheTtlOfASet(page, user) {
+  for (const command of ["set add shop tags red", "expire shop tags 3h"]) duet(command);
+  await user.follow("tags set");
+  await user.sees("Expiresin 3 h");
+  await user.press("TTL");
+  await user.finish("Save");
+  assert.equal(hoursLeft("tags"), 3);
+}
+
 async function putValuesBack(page, user) {
   await user.follow("price");
   await user.press("Show its history");
@@ -108,5 +117,5 @@ run(async (openTab) => {
   assert.ok(duet("status --brief").includes(await page.innerText(".first .state")));
   await user.follow("shop");
   await user.follow("Keys");
-  for (const task of [setTtls, putValuesBack, search, seeWhatAUserReaches]) await task(page, user);
+  for (const task of [setTtls, keepTheTtlOfASet, putValuesBack, search, seeWhatAUserReaches]) await task(page, user);
 });

@@ -30,7 +30,7 @@ export function trouble({ failing, trouble, effect, cause, nodes: ids, namespace
 
 export function overviewPage({ filter = "" }) {
   const load = loadCard({});
-  const view = ({ verdict: { troubles: affected }, problems, notes, namespaces, nodes: all, deferred, conflicts }) => {
+  const view = ({ verdict: { troubles: affected }, problems, notes, namespaces, nodes: all, deferred, conflicts, centre, refused_at_sites }) => {
     const cutOff = all.map(({ row }) => cutOffNotice(row)).filter(Boolean);
     const worst = new Map(affected.toReversed().flatMap((group) => group.namespaces.map((name) => [name, group])));
     const rank = ({ name }) => (name === "_system" ? 3 : worst.has(name) ? +!worst.get(name).failing : 2);
@@ -44,6 +44,8 @@ export function overviewPage({ filter = "" }) {
       ),
       cutOff.slice(0, 10),
       Object.entries(deferred).map(([name, counts]) => deferredNotice(name, counts)).filter(Boolean).slice(0, 10),
+      centre?.connected_to === null && h("p.notice.warning", "The site serves its copies, and takes eventual and deferred writes. Other requests for a strong copy are refused."),
+      refused_at_sites > 0 && h("p.notice.warning", `${counted(refused_at_sites, "write")} of sites refused. `, h("a", { href: address("sites") }, "See the sites")),
       Object.entries(conflicts).slice(0, 10).map(([name, number]) => conflictsNotice(name, number)),
       affected.slice(0, 10).map(trouble),
       !filter && load.view(),

@@ -5,13 +5,15 @@ import { ask } from "./dialog.js";
 import { h } from "./dom.js";
 import { data } from "./duet/encoding.js";
 import { address, card, command, failure, state, waiting } from "./parts.js";
-import { followPresent, titled } from "./present.js";
-import { excerpt } from "./values.js";
+import { followPresent, presentAt, titled } from "./present.js";
+import { excerpt, isSame } from "./values.js";
 import { count, counted, moment, nodes, sentence } from "./words.js";
 
 const SHOWN = 50;
 /** The steps that the page shows of one write. */
 const STEPS = 10;
+/** From this id on, a ticket is that of a site, whose name is part of the user. */
+const FIRST_SITE = 2 ** 31;
 
 /** @param {{ name: string }} parameters */
 export function deferredPage({ name }) {
@@ -29,7 +31,9 @@ export function deferredPage({ name }) {
     const body = () => [compared.map(pair), steps.length > STEPS && h("p.quiet", `It has ${counted(steps.length - STEPS, "further step")}.`)];
     const closed = () => (compared.forEach(([, present]) => present.stop()), list.refresh());
     const hasHappened = async () => (await duet.namespace(name).deferredWrite(ticket)) === null;
-    const runAgain = async () => {
+    const isAsShown = async ([step, present]) => "add" in step || present.hasFailed() || isSame(present.now()?.value, (await presentAt(name, placeOf(step))).value);
+    const runAgain = async (_, form) => {
+      if (!form.isInDoubt && (await Promise.all(compared.map(isAsShown))).includes(false)) throw new Error("a value has just changed, so nothing was written; look at it again");
       await duet.namespace(name).runAgain(ticket).catch((error) => {
         throw error.code === "compare_failed" ? new Error("its condition does not hold, so nothing was written") : error;
       });
@@ -37,7 +41,7 @@ export function deferredPage({ name }) {
     };
     const dismiss = async () => (await duet.namespace(name).dismissDeferred(ticket), "Dismissed.");
     const question = runsAgain
-      ? { title: `Run ${ticket} again?`, action: "Run it on the present values", run: runAgain }
+      ? { title: `Run ${ticket} again?`, action: "Run it on the present values", run: runAgain, isReady: () => compared.every(([, present]) => present.now() || present.hasFailed()) }
       : { title: `Give ${ticket} up?`, action: "Dismiss it for good", danger: true, run: dismiss };
     ask({ ...question, isWide: true, body, closed, hasHappened });
   }
@@ -51,7 +55,7 @@ export function deferredPage({ name }) {
       h("h2", `Ticket ${ticket}`),
       h("p", detail ? state("bad", `Refused: ${detail}.`) : state("warning", "Waits for a quorum.")),
       failed && h("p", "It has failed at ", h("code", describe(failed)), else_ran ? ". The steps after else have run." : "."),
-      h("p.quiet", [user, `node ${node}`, moment(deferred_ms)].filter(Boolean).join(", ")),
+      h("p.quiet", [user, node < FIRST_SITE && `node ${node}`, moment(deferred_ms)].filter(Boolean).join(", ")),
       h("ul.lines", lines.slice(0, STEPS).map((line) => h("li", h("code", line))), lines.length > STEPS && h("li", `and ${count(lines.length - STEPS)} more`)),
       detail && h("div.heading.start", h("button", { onclick: () => decide(write, true) }, "Run again"), h("button", { onclick: () => decide(write, false) }, "Dismiss")),
     );

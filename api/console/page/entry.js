@@ -180,7 +180,7 @@ export function entryPane(namespace, key, prefix, changed) {
       { key: `entry ${key}`, "aria-labelledby": "entry" },
       h("h2", { id: "entry", tabindex: -1 }, key ? h("bdi.mono", key) : "New key"),
       key && (live.error || !now) && waiting(live),
-      now?.isCopy && copyNotice(),
+      now?.isCopy && about.row.mode === "strong" && copyNotice(),
       hasSeveral && h("p.notice.warning", "Two replicas have given this key different types. A delete removes all its values."),
       !draft && elements.map((pane) => h("div.typed", { key: pane.kind }, hasSeveral && h("h3", `As a ${pane.kind}`), pane.view())),
       draft ? editor(now, about.row.mode) : now && shown(now, about),

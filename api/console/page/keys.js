@@ -147,7 +147,7 @@ export function keysPage({ name, prefix = "", key }) {
     );
   }
 
-  function view(namespace) {
+  function view(namespace, { deferred }) {
     // The list of another text would look like the answer to this one.
     const found = list.value?.argument.prefix === prefix ? list.value : null;
     const start = ({ words, prefix }) => h("li", h("a", { href: link({ prefix }) }, words));
@@ -162,7 +162,7 @@ export function keysPage({ name, prefix = "", key }) {
       ),
       path(),
       tools(namespace),
-      found?.is_copy && copyNotice(),
+      found?.is_copy && namespace.row.mode === "strong" && copyNotice(),
       (list.error || !found) && waiting(list),
       found && lines("Keys and folders", found, () => (pages++, list.refresh())),
       found && !list.error && h("p", { key: "found", role: "status", class: found.lines.length ? "unseen" : "quiet" }, found.lines.length ? counted(found.lines.length, "line") : empty(found)),
@@ -170,7 +170,8 @@ export function keysPage({ name, prefix = "", key }) {
       showsDeleted && deletedKeys(),
       found?.readable && [h("h2.minor", "You may read"), h("ul.lines", found.readable.map(start), found.readable.length === 0 && h("li", "no key"))],
     );
-    return h("div.panes", browser, entry ? entry.view(namespace) : h("section.card.blank.wide", h("p.quiet", "Choose a key to see its value and its history.")));
+    const waits = namespace.row.mode === "strong" && deferred[name]?.waiting > 0 && h("p.notice.warning", `These values lack ${counted(deferred[name].waiting, "waiting write")}.`);
+    return [waits, h("div.panes", browser, entry ? entry.view(namespace) : h("section.card.blank.wide", h("p.quiet", "Choose a key to see its value and its history.")))];
   }
 
   const empty = ({ argument }) => (argument.prefix ? "No key begins with this." : "There are no keys yet.");

@@ -22,13 +22,14 @@ export const withNamespace = (make) => (parameters, latest, open) => {
   const tab = ([kind, text]) => h("a", { href: address(kind, { name }), "aria-current": kind === open && "page" }, text);
   const view = (cluster) => {
     const line = cluster.namespaces.find((line) => line.name === name);
+    const isCopy = Boolean(cluster.centre?.copies.some(({ namespace }) => namespace === name));
     const heading = h("div.heading.start", h("h1", { tabindex: -1 }, name), line && mode(line.mode));
     if (!line && isJustCreated(name)) return [heading, h("p.quiet", "Loading…")];
     if (!line) return [heading, h("p", "There is no such namespace, or you have no permission for it.")];
     return [
       heading,
-      name !== "_system" && h("nav.tabs", { "aria-label": "Namespace" }, TABS.map(tab)),
-      cluster.namespace?.row.name === name ? page.view(about(cluster.namespace), cluster) : h("p.quiet", "Loading…"),
+      name !== "_system" && h("nav.tabs", { "aria-label": "Namespace" }, TABS.filter(([kind]) => kind !== "switch" || !isCopy).map(tab)),
+      cluster.namespace?.row.name === name ? page.view({ ...about(cluster.namespace), isCopy }, cluster) : h("p.quiet", "Loading…"),
     ];
   };
   // At a site, the row describes the copy, which is strong in either mode.

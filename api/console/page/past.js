@@ -19,7 +19,7 @@ const ENDS = {
   created: "With this value, the key was created.",
   compacted: "The history does not reach further back.",
   deleted: "This was its last value.",
-  unknown: "The history has no value of this key.",
+  unknown: "The history has no plain value of this key. For a counter, a set or a map, use duet rewind.",
 };
 
 /**
@@ -89,9 +89,10 @@ export function pastPane(namespace, key, showValue, changed) {
 
   /**
    * @param {Version} now
-   * @param {{ row: { mode: string }, details: { history?: { kept: unknown } } }} about
+   * @param {{ row: { mode: string }, details: { history?: { kept: unknown } }, isCopy: boolean }} about
    */
-  function view(now, { row, details }) {
+  function view(now, { row, details, isCopy }) {
+    if (isCopy) return h("p.quiet", "A site has no earlier values. Its centre may have them.");
     if (row.mode === "eventual") return h("p.quiet", "An eventual namespace keeps no earlier values.");
     if (details.history && !details.history.kept) {
       return [h("p.quiet", "The namespace keeps no earlier values. To keep them for a day"), command(`duet ns set-history ${namespace} 24h`)];

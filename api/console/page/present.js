@@ -50,5 +50,5 @@ export function followPresent(namespace, place) {
     const shown = now();
     return shown ? titled("Now", shown.value) : h("div.side", h("p", h("strong", "Now")), waiting(live));
   };
-  return { now, view, stop: () => live.stop() };
+  return { now, view, hasFailed: () => Boolean(live.error), stop: () => live.stop() };
 }

@@ -35,7 +35,7 @@ export function wholeTtl({ writtenMs, expiresMs }) {
 /**
  * @param {string} namespace
  * @param {string} key
- * @param {{ writtenMs?: number, expiresMs?: number }} value
+ * @param {{ expiresMs?: number }} value
  * @param {() => void} changed
  */
 export function changeTtl(namespace, key, value, changed) {
@@ -46,5 +46,5 @@ export function changeTtl(namespace, key, value, changed) {
     changed();
     return ms ? `The key expires in ${ttl.trim()}.` : "The key never expires.";
   };
-  ask({ title: "TTL from now", action: "Save", values: { ttl: wholeTtl(value) }, body: (form) => form.text("ttl", "TTL", { hint: TTL_HINT }), run });
+  ask({ title: "TTL from now", action: "Save", values: { ttl: wholeTtl({ writtenMs: Date.now(), expiresMs: value.expiresMs }) }, body: (form) => form.text("ttl", "TTL", { hint: TTL_HINT }), run });
 }

@@ -68,14 +68,10 @@ impl Observer {
                 "certificate_s": node.certificate_ends,
             })
         };
-        let mode = |row: &NamespaceRow| {
-            let copy = report.centre.iter().flat_map(|centre| &centre.copies).find(|copy| copy.namespace == row.name);
-            copy.and_then(|copy| copy.mode).unwrap_or(row.mode)
-        };
         let line = |row: &NamespaceRow| {
             let replicas = || row.members.iter().filter_map(|member| member.replica.as_ref());
             json!({
-                "name": row.name, "mode": mode(row), "phase": row.phase,
+                "name": row.name, "mode": report.mode_of(row), "phase": row.phase,
                 "members": row.members.len(), "answering": replicas().count(),
                 "keys": replicas().map(|replica| replica.keys).max(),
                 "traffic": traffic(row),
@@ -91,10 +87,11 @@ impl Observer {
             "problems": report.problems,
             "notes": report.notes,
             "deferred": report.deferred,
+            "refused_at_sites": report.refused_at_sites,
             "centre": report.centre,
             "nodes": Vec::from_iter(report.nodes.iter().map(node)),
             "namespaces": Vec::from_iter(report.namespaces.iter().map(line)),
-            "namespace": shown.map(|row| json!({ "row": row, "mode": mode(row), "traffic": traffic(row) })),
+            "namespace": shown.map(|row| json!({ "row": row, "mode": report.mode_of(row), "traffic": traffic(row) })),
         }))
     }
 

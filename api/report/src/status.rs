@@ -73,6 +73,9 @@ pub struct Report {
     pub conflicts: BTreeMap<String, u64>,
     /// The deferred writes of each namespace that accepts or lists some.
     pub deferred: BTreeMap<String, DeferredCounts>,
+    /// The refused writes that the sites of this cluster list.
+    #[serde(skip)]
+    pub refused_at_sites: u64,
     /// The link to the centre, if the cluster is a site.
     pub centre: Option<Centre>,
     /// The cluster's feature level; `None` if no node has reported it.
@@ -253,6 +256,7 @@ impl Report {
             lacks_snapshot: false,
             conflicts: BTreeMap::new(),
             deferred: BTreeMap::new(),
+            refused_at_sites: 0,
             centre: None,
             upgrade: None,
             quotas: BTreeMap::new(),

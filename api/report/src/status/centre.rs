@@ -28,6 +28,13 @@ pub struct CopyRow {
 }
 
 impl Report {
+    /// Returns the mode of a namespace. That of a copy is the one at its centre.
+    #[must_use]
+    pub fn mode_of(&self, row: &super::NamespaceRow) -> Mode {
+        let copy = self.centre.iter().flat_map(|centre| &centre.copies).find(|copy| copy.namespace == row.name);
+        copy.and_then(|copy| copy.mode).unwrap_or(row.mode)
+    }
+
     /// Adds the link if the cluster is a site.
     pub(super) fn add_centre(&mut self, reports: &Reports) {
         let Some(link) = reports.values().flatten().find_map(|report| report.uplink.clone()) else { return };

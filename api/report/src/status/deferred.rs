@@ -1,5 +1,7 @@
 //! The nodes that are cut off, and the deferred writes in the report.
 
+use std::collections::BTreeMap;
+
 use duet_proto::{
     Mode, NamespaceId, NodeReport,
     readable::{counted, moment, span},
@@ -27,6 +29,17 @@ impl Report {
         let refused = self.deferred_note("refused", " --refused", |counts| counts.refused);
         let waiting = self.deferred_note("waiting", "", |counts| counts.waiting);
         self.notes.splice(..0, refused.into_iter().chain(waiting));
+
+        // Several nodes may have heard of a site, and the latest contact counts.
+        let mut contacts = Vec::from_iter(reports.values().flatten().flat_map(|report| &report.sites));
+        contacts.sort_by_key(|contact| contact.last_ms);
+        let of_sites = BTreeMap::from_iter(contacts.iter().map(|contact| (&contact.site, contact.report.refused)));
+        self.refused_at_sites = of_sites.values().sum();
+        if self.refused_at_sites > 0 {
+            let all = counted(self.refused_at_sites, "write");
+            self.notes
+                .insert(0, format!("{all} of sites refused; see `duet site list`, and `duet deferred NAMESPACE`"));
+        }
     }
 
     fn deferred_note(&self, state: &str, option: &str, number: fn(&DeferredCounts) -> u64) -> Option<String> {

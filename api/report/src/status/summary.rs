@@ -125,7 +125,7 @@ fn namespaces(report: &Report, most: usize) -> String {
         let keys = row.members.iter().filter_map(|member| Some(member.replica.as_ref()?.keys)).max();
         vec![
             shorten(row.name.as_bytes(), NAME_WIDTH),
-            row.mode.to_string(),
+            report.mode_of(row).to_string(),
             word(row.phase),
             format!("{} of {}", up(row), row.members.len()),
             row.leader.map_or_else(dash, |node| node.to_string()),

@@ -61,6 +61,11 @@ pub(super) async fn run(client: &Client, args: &RestoreSnapshot, printer: Printe
     if !taken.is_empty() {
         let own = own_supplement(client).await?;
         is_foreign = is_of_another_cluster(client, &own, &header, input.supplement()).await?;
+        if duet_report::collect::sites(client).await.is_ok_and(|fleet| !fleet.sites.is_empty()) {
+            say(
+                "the sites will list their writes that this snapshot lacks as refused; see duet deferred NAMESPACE once they have a link",
+            );
+        }
         for name in taken.iter().filter(|name| own.deferred.contains(name)) {
             say(format!(
                 "writes that still wait for {name} will be refused as replaced; duet deferred {name} lists them"

@@ -90,7 +90,9 @@ pub(super) async fn run(client: &Client, args: &SaveSnapshot, printer: Printer) 
     if args.namespaces.is_empty() {
         all.keys()
             .for_each(|name| say(format!("{name} is left out, because it was not complete when the save began")));
+        let is_empty_site = !copies.is_empty() && listing.namespaces.is_empty();
         if !args.local
+            && !is_empty_site
             && let Err(error) = ask(&client.admin(), None, SnapshotRequest::NoteSaved(header.time_ms)).await
         {
             say(format!("warning: the snapshot is whole, but the cluster could not note it: {error}"));

@@ -35,6 +35,8 @@ const KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
 const KEPT_BYTES: u64 = 64 << 20;
 /// The time between two deletions of older ones. A site that has not heard of its centre since may have missed a recovery.
 const CLEAN_UP: Duration = Duration::from_secs(600);
+/// The time between two questions for dismissals.
+const DISMISSALS: Duration = Duration::from_secs(60);
 
 /// The plain values that second runs leave, by their keys and numbers.
 #[derive(Default)]
@@ -91,8 +93,10 @@ impl Outbox {
     pub(super) async fn clean_up(&self, cluster: &Cluster) {
         let _ = self.progress.subscribe().wait_for(|progress| progress.history.is_some()).await;
         loop {
-            sleep(CLEAN_UP).await;
-            self.learn_dismissals(cluster).await;
+            for _ in 0..CLEAN_UP.as_secs() / DISMISSALS.as_secs() {
+                sleep(DISMISSALS).await;
+                self.learn_dismissals(cluster).await;
+            }
             if let Err(error) = self.forget_kept(cluster).await {
                 tracing::warn!(namespace = %self.rows.name, %error, "cannot delete the old writes of an outbox");
             }

@@ -13,7 +13,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, Check, Condition, Conflict, ConflictCause, ConflictWrite, Element, EpochId, Error, Expect,
-    Hlc, KeyRange, Kind, Lifetime, NamespaceName, NodeId, Outcome, Record, Rules, Stamp, Test, TypedAction,
+    Freshness, Hlc, KeyRange, Kind, Lifetime, NamespaceName, NodeId, Outcome, Record, Rules, Stamp, Test,
+    TypedAction,
     deferred::{Cause, Failed, Handling, Mark, Refusal, Replay, ReplayedWrite, Seen, Ticket},
     new_conflict, number, planted_bug,
     row::{self, Life},
@@ -77,9 +78,10 @@ pub(super) async fn run(
 
     let mut mark = Mark { number: replay.after, ..Mark::default() };
     let mut repeated = Repeated { until: marked_at, keys: BTreeSet::new() };
+    let mut has_all = None;
     for write in &replay.writes {
         loop {
-            if let Some(after) = member.write(write, &mark, &mut repeated).await? {
+            if let Some(after) = member.write(write, &mark, &mut repeated, &mut has_all).await? {
                 mark = after;
                 break;
             }
@@ -119,11 +121,13 @@ struct Member<'a> {
 
 impl Member<'_> {
     /// Runs or refuses a write, and returns the mark after it. `None` means that a value has changed since its judgement.
+    /// `has_all` is the result of this replay's wait for the writes of the other members.
     async fn write(
         &self,
         write: &ReplayedWrite,
         before: &Mark,
         repeated: &mut Repeated,
+        has_all: &mut Option<Result<(), Error>>,
     ) -> Result<Option<Mark>, Error> {
         let Member { serving, name, record, replay, deadline } = *self;
         let cluster = &*serving.cluster;
@@ -136,6 +140,20 @@ impl Member<'_> {
             let judge = Judge { cluster, rows: &Stored::new(&*view, id.namespace), now };
             judge.write_once(replay, write, repeated).map_err(|fault| error_of(cluster, fault))?
         };
+
+        // Another member may have run this write. An operator would then run its additions a second time.
+        let is_judged = refused
+            .is_some_and(|(refusal, _)| matches!(refusal, Refusal::Changed | Refusal::WrongType | Refusal::Invalid));
+        if is_judged && !cluster.has_planted(crate::Planted::SitesRefusedByOneMember) {
+            let Some(waited) = has_all else {
+                *has_all = Some(self.await_others().await);
+                return Ok(None);
+            };
+            if write.intent.changes.iter().any(|change| matches!(change, Action::Typed(TypedAction::AddOnce { .. })))
+            {
+                waited.clone()?;
+            }
+        }
 
         // The store's log is ordered, so the list has a loser before the write has replaced it.
         if !plan.conflicts.is_empty() {
@@ -174,6 +192,16 @@ impl Member<'_> {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Waits until this member has all that the others have acknowledged.
+    async fn await_others(&self) -> Result<(), Error> {
+        let mut read = super::barrier(self.name);
+        read.options.freshness = Freshness::Quorum;
+        let until = Instant::now() + self.deadline.saturating_duration_since(Instant::now()) / 4;
+        let why = |error| format!("it refuses a write with additions only if all replicas answer: {error}");
+        let waited = dispatch::run(self.serving, &read, until).await;
+        waited.map(drop).map_err(|error| engines::changing(self.name, &why(error)))
     }
 
     async fn write_mark(&self, mark: &Mark) -> Result<(), Error> {

@@ -50,7 +50,12 @@ pub(crate) async fn fetch(serving: &Serving, request: &Fetch, deadline: Instant)
     }
 
     let feed = cluster.strong.feed(record.id);
-    let known = since.and_then(|since| resume(cluster, &record, &feed, since));
+    let mut known = since.and_then(|since| resume(cluster, &record, &feed, since));
+    planted_bug!(
+        cluster,
+        SitesGoBack,
+        known = known.filter(|_| since.is_some_and(|it| it.log_index <= meta.position))
+    );
     let mut skips_gap = false;
     planted_bug!(cluster, SitesSkipGaps, skips_gap = since.is_some() && known.is_none());
     let cursor = cursor(cluster, &record, place, sequence.unwrap_or(LocalPlace::BOUND), meta.position);

@@ -117,7 +117,8 @@ fn the_commands_for_data_and_backups_know_the_copies_of_a_site() -> Result<()> {
     shop.run("duet expire carts price 1h; duet put carts tea 100 --counter; duet add carts tea 7 --id first")?;
     shop.run("duet put carts last 1")?;
     office.start()?;
-    office.await_output("duet scan carts", "cake\t5\nlast\t1\nprice\t6\ntea\t3")
+    office.await_output("duet scan carts", "cake\t5\nlast\t1\nprice\t6\ntea\t3")?;
+    office.await_output("duet status | grep -c '3 writes of sites refused'", "1")
 }
 
 #[test]

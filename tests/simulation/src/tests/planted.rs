@@ -100,6 +100,7 @@ planted! {
     a_shop_that_takes_a_vote: further_shops, Router::NewZonesTakeVotes, ["the office cannot work alone"];
     a_site_that_skips_changes: site_disasters, Router::SitesSkipGaps, ["the copy of"];
     a_site_that_goes_back: site_disasters, Router::SitesGoBack, ["has gone back"];
+    a_write_that_is_booked_and_refused: site_marks, Router::SitesRefusedByOneMember, ["booked and refused"];
     a_site_that_forgets_what_is_booked: site_disasters, Router::SitesForgetBookedWrites, ["is Some(Booked)"];
     a_site_that_shows_a_page: chain, Router::SitesShowPages, ["half of a transaction"];
     a_cloned_site_with_the_same_numbers: site_disasters, Router::SitesKeepTheirSeries, ["not in the books once"];
@@ -107,7 +108,7 @@ planted! {
     a_sale_that_vanishes_at_its_site: chain, Router::SiteSalesVanish, ["of its"];
     a_refusal_that_a_site_takes_for_booked: site_disasters, Router::SiteRefusalsOfLastReplay, ["Booked"];
     an_addition_of_a_site_on_two_members: site_marks, Router::SiteAdditionsWithoutIds, ["have added"];
-    a_mark_that_a_switch_hides: site_marks, Router::SiteMarksOfOneMode, ["have run twice"];
+    a_mark_that_a_switch_hides: site_marks, Router::SiteMarksOfOneMode, ["have run twice", "the site lists the refusals"];
     a_later_mark_that_is_lower: site_marks, Router::OneMarkForAllMembers, ["have run twice"];
     a_repetition_that_hides_a_put: site_marks, Router::SiteRepetitionsHidePuts, ["a repetition has left"];
     an_old_put_that_undoes_a_delete: site_marks, Router::SitePutsUndoDeletes, ["has undone a delete"];

@@ -3,7 +3,7 @@
 use std::{cell::Cell, collections::BTreeMap, sync::Arc, time::Duration};
 
 use duet_client::{ActionResult, Check, Consistency, Element, Fate, KeyRange, Namespace, Refusal, Submitted, Ticket};
-use duet_proto::{Mode, portion::Shrunk};
+use duet_proto::{Action, Mode, deferred::DeferredWrite, portion::Shrunk};
 use duet_store::memory::MemoryStore;
 use futures::future::try_join_all;
 use rand::{RngExt, SeedableRng};
@@ -41,6 +41,7 @@ pub fn run_chain(seed: u64, planted: Option<Bug>) -> Result<[(&'static str, usiz
         {
             let until_then = Instant::now() + plan.work;
             let switch_after = rng.random_bool(0.6).then(|| plan.work.mul_f64(rng.random()));
+            tills.iter().filter(|_| switch_after.is_some()).for_each(|till| till.may_be_refused.set(true));
             let Office { run, prices, stock, carts } = &mut office;
             let faults = run.world.run_faults(&plan);
             let switch = async {
@@ -147,12 +148,23 @@ struct Till {
     /// The latest price that the site has shown since then, and the number of all prices.
     price: Cell<u64>,
     states: Cell<usize>,
+    /// Whether the office has switched the carts.
+    may_be_refused: Cell<bool>,
 }
 
 impl Till {
     fn new(shop: Shop, seed: u64) -> Till {
         let rng = ChaCha8Rng::seed_from_u64(seed);
-        Till { shop, rng, writes: Vec::new(), backup: None, first: 0, price: 0.into(), states: 0.into() }
+        Till {
+            shop,
+            rng,
+            writes: Vec::new(),
+            backup: None,
+            first: 0,
+            price: 0.into(),
+            states: 0.into(),
+            may_be_refused: false.into(),
+        }
     }
 
     async fn work(&mut self, until: Instant) -> Result<(), String> {
@@ -200,9 +212,7 @@ impl Till {
             ),
             false => {
                 let batch = namespace.batch().add(format!("{name}/item/{number}"), 1).add(count.clone(), 1);
-                // If a put is refused because it may have run, so are the later puts of its key.
-                let doubts = self.writes.iter().filter(|write| write.is_in_doubt()).count();
-                batch.put(format!("{name}/last/{}/{doubts}", self.first), number.to_string())
+                batch.put(format!("{name}/last/{}", self.first), number.to_string())
             }
         };
 
@@ -238,9 +248,26 @@ impl Till {
             until(async || namespace.with_deferred().counter(count.clone()).get().await.map_err(text)).await?;
         let own = || self.writes[self.first..].iter().filter(|write| write.is_sale == is_sale);
         let least = own().filter(|write| write.told != Told::Unknown && !write.is_in_doubt()).count();
+        let least = if is_sale { least } else { least.saturating_sub(self.refused_carts().await?.len()) };
         let most = own().count() + own().filter(|write| write.is_in_doubt()).count();
         let why = format!("{} shows {shown:?} of its {least} writes to {}", self.shop.name, namespace.name());
         check((least..=most).contains(&(shown.unwrap_or(0) as usize)), &why)
+    }
+
+    /// Returns the numbers of the carts that the site lists as refused. A switch can leave a write in doubt, or hidden by a
+    /// repetition. The later puts of its key then expect a value that the office has not.
+    async fn refused_carts(&self) -> Result<BTreeMap<usize, Refusal>, String> {
+        let carts = self.shop.namespace("carts")?;
+        let refused = until(async || carts.deferred().only_refused().all().await.map_err(text)).await?;
+        check(
+            refused.is_empty() || self.may_be_refused.get(),
+            &format!("without a switch, a site lists {refused:?}"),
+        )?;
+        let number = |write: DeferredWrite| match write.intent.changes.last()? {
+            Action::Put { value, .. } => Some((std::str::from_utf8(value).ok()?.parse().ok()?, write.refusal?)),
+            _ => None,
+        };
+        Ok(refused.into_iter().filter_map(number).collect())
     }
 
     /// Checks that the site shows only states of the office, in their order.
@@ -268,6 +295,7 @@ impl Till {
     async fn check_books(&self, stock: &Contents, carts: &Contents) -> Result<(), String> {
         let name = &self.shop.name;
         let mut counts = BTreeMap::new();
+        let refused_carts = self.refused_carts().await?;
         for (number, write) in self.writes.iter().enumerate() {
             let namespace = self.shop.namespace(if write.is_sale { "stock" } else { "carts" })?;
             let times = |books: &Contents, folder| books.get(&format!("{name}/{folder}/{number}")).cloned();
@@ -282,6 +310,9 @@ impl Till {
             let is_right = match write.told {
                 Told::Unknown => found[0] + found[1] <= 1,
                 _ if write.is_forgotten => found[0] + found[1] <= 1,
+                _ if let Some(refusal) = refused_carts.get(&number) => {
+                    found[0] <= u32::from(*refusal == Refusal::MayHaveRun)
+                }
                 Told::Ordered | Told::Stored => found == [1, 0],
                 Told::Oversold => found == [0, 1],
                 Told::Ticket(ticket) => match until(async || namespace.fate(ticket).await.map_err(text)).await? {

@@ -27,6 +27,7 @@ pub fn run_site_marks(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         let mut office = Office::start(&Plan::scripted(seed), planted).await?;
         until(async || office.carts.put("shop-1/login", "old").await.map_err(text)).await?;
         let mut shop = office.open_shop(1).await?;
+        meet_two_members(&mut office, &mut shop).await?;
         let carts = shop.namespace("carts")?;
         shop.machine.set_link(false);
         for note in 0..NOTES {
@@ -89,6 +90,34 @@ pub fn run_site_marks(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         shop.machine.crash()?;
         office.run.finish().await
     })
+}
+
+/// Node 1 runs a write. The shop forgets that, and sends it to node 2, which has a newer value for its put.
+async fn meet_two_members(office: &mut Office, shop: &mut Shop) -> Result<(), String> {
+    let carts = shop.namespace("carts")?;
+    shop.machine.set_link(false);
+    carts.batch().put("shop-1/sign", "shop").add("shop-1/signs", 1).run().await.map_err(text)?;
+    let backup = shop.machine.disk.copy();
+
+    office.run.world.cut(&[1], false, true);
+    sleep(2 * NOTICE).await;
+    shop.machine.reach(&[1]);
+    until(async || check(shop.waiting() == 0, "a member that is cut off takes no writes of a site")).await?;
+    let second = office.carts.on(NodeId(2)).session(false);
+    until(async || second.put("shop-1/sign", "office").await.map_err(text)).await?;
+    shop.machine.reach(&[2]);
+    shop.machine.roll_back(&backup).await?;
+    sleep(5 * NOTICE).await;
+
+    office.run.world.heal().await?;
+    shop.machine.set_link(true);
+    office.await_equal(shop).await?;
+    has_count(&carts, "shop-1/signs", Some(1)).await?;
+    check(carts.deferred().all().await.map_err(text)?.is_empty(), "a write of a site is both booked and refused")?;
+    for key in ["shop-1/sign", "shop-1/signs"] {
+        carts.delete(key).await.map_err(text)?;
+    }
+    office.await_equal(shop).await
 }
 
 /// Clones a shop, restores and recovers its office, and takes a grant back.
