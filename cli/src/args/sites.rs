@@ -21,7 +21,7 @@ pub(crate) enum Sites {
         /// The same without writing
         #[arg(long, value_name = "NAMESPACES[:PREFIX]", value_parser = keys)]
         grant_read: Vec<Keys>,
-        /// Addresses that the site dials: HOST[:PORT] for UDP, or wss://HOST[:PORT] for a tunnel [default: those of the nodes]
+        /// Addresses that the site dials: HOST:PORT for UDP, or wss://HOST:PORT for a tunnel; the port is optional [default: those of the nodes]
         #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = address)]
         address: Vec<String>,
         /// Time until the invitation expires, up to 365d
