@@ -149,7 +149,11 @@ impl Member<'_> {
                 *has_all = Some(self.await_others().await);
                 return Ok(None);
             };
-            if write.intent.changes.iter().any(|change| matches!(change, Action::Typed(TypedAction::AddOnce { .. })))
+            if write
+                .intent
+                .changes
+                .iter()
+                .any(|change| matches!(change, Action::Typed(TypedAction::Add(..) | TypedAction::AddOnce { .. })))
             {
                 waited.clone()?;
             }
