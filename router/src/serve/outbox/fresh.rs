@@ -126,7 +126,11 @@ pub(super) async fn run(turn: &mut Turn<'_>, writes: &mut VecDeque<Queued>) -> V
             Ok(Err(error)) if error.class() != Class::Unknown => reply(writes, Ok(Decision::Ordinary)),
             _ => {
                 use_numbers(turn, count);
-                planted_bug!(cluster, FreshWritesRenumbered, break);
+                planted_bug!(cluster, FreshWritesRenumbered, {
+                    // After a long outage, the log has forgotten the first copies.
+                    writes.iter_mut().take(count).for_each(|queued| queued.write.request.attempt = None);
+                    break;
+                });
                 return (first..).zip(writes.drain(..count)).collect();
             }
         }
