@@ -248,10 +248,17 @@ impl Till {
             until(async || namespace.with_deferred().counter(count.clone()).get().await.map_err(text)).await?;
         let own = || self.writes[self.first..].iter().filter(|write| write.is_sale == is_sale);
         let least = own().filter(|write| write.told != Told::Unknown && !write.is_in_doubt()).count();
-        let least = if is_sale { least } else { least.saturating_sub(self.refused_carts().await?.len()) };
+        let shown_count = shown.unwrap_or(0) as usize;
+        // The copy can have the mark of refused writes a moment before the site lists them.
+        if !is_sale && shown_count < least && self.may_be_refused.get() {
+            let is_explained = async || check(shown_count + self.refused_carts().await?.len() >= least, "no refusal");
+            if until(is_explained).await.is_ok() {
+                return Ok(());
+            }
+        }
         let most = own().count() + own().filter(|write| write.is_in_doubt()).count();
         let why = format!("{} shows {shown:?} of its {least} writes to {}", self.shop.name, namespace.name());
-        check((least..=most).contains(&(shown.unwrap_or(0) as usize)), &why)
+        check((least..=most).contains(&shown_count), &why)
     }
 
     /// Returns the numbers of the carts that the site lists as refused. A switch can leave a write in doubt, or hidden by a
