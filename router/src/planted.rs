@@ -178,6 +178,8 @@ pub enum Planted {
     SitesForgetBookedWrites,
     /// Lets an eventual member refuse the write of a site without asking the others.
     SitesRefusedByOneMember,
+    /// Lets a site trust a mark whose member has lacked earlier writes.
+    SitesTrustMarksWithGaps,
     /// Shows each page of a comparison at once.
     SitesShowPages,
     /// Numbers the writes of a site on from those on its disk.

@@ -292,7 +292,7 @@ impl Drain<'_> {
         }
         self.check_links(&record)?;
         if let Some(copy) = &copy
-            && !self.may_follow(copy, mark).await?
+            && !self.may_follow(copy, series, mark).await?
         {
             return Ok(());
         }

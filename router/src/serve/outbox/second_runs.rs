@@ -11,7 +11,8 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use duet_proto::{
     Action, Comparison, Condition, Error, Expect, KeyRange, NodeId, Stamp, Test,
-    deferred::{Cause, MarkId, Refusal},
+    deferred::{Cause, Failed, MarkId, Refusal},
+    planted_bug,
     sites::Series,
 };
 use duet_store::{Batch, StoreError};
@@ -37,6 +38,9 @@ const KEPT_BYTES: u64 = 64 << 20;
 const CLEAN_UP: Duration = Duration::from_secs(600);
 /// The time between two questions for dismissals.
 const DISMISSALS: Duration = Duration::from_secs(60);
+
+/// The cause in a kept write that has run, but that the member of a later replay has lacked.
+const SKIPPED: Cause = Cause { failed: Some(Failed::AsCopy), otherwise_ran: false };
 
 /// The plain values that second runs leave, by their keys and numbers.
 #[derive(Default)]
@@ -150,6 +154,7 @@ impl Drain<'_> {
             };
 
             self.send(place, 0, Vec::new(), 0).await?;
+            self.refuse_skipped(series, self.known.map_or(0, |known| known.number)).await?;
             while let Some(mark) = self.known.map(|known| known.number)
                 && let lost = self.lost(series, mark).map_err(fault)?
                 && let Some(refusal) = lost.first().map(closed)
@@ -175,14 +180,55 @@ impl Drain<'_> {
 
     /// Returns whether the next writes may follow a mark. If it does not cover all kept writes, the copy must first tell whether the
     /// centre has another history. If not, they belong to earlier series, or an eventual member lacks them for now.
-    pub(super) async fn may_follow(&self, copy: &SiteCopy, mark: u64) -> Result<bool, Error> {
+    pub(super) async fn may_follow(&self, copy: &SiteCopy, series: Series, mark: u64) -> Result<bool, Error> {
         let Drain { cluster, outbox, .. } = *self;
         let later = outbox.rows.kept(&**cluster.strong.store(), mark + 1).map(|mut kept| kept.next().is_some());
         if later.map_err(|error| error.at(cluster.config.me))? {
             let late = |_| engines::changing(&copy.name, "this site is updating its copy");
             timeout(TIMEOUT, copy.refresh()).await.map_err(late)?;
         }
-        Ok(!outbox.is_in_doubt(cluster))
+        if outbox.is_in_doubt(cluster) {
+            return Ok(false);
+        }
+
+        // The next mark of this member will cover these writes without their data.
+        let fault = |error: StoreError| error.at(cluster.config.me);
+        let mut batch = Batch::new();
+        for entry in self.kept_of(series, mark + 1).map_err(fault)? {
+            let entry = entry.map_err(fault)?;
+            if entry.refusal.is_none() && entry.cause != SKIPPED {
+                outbox.rows.keep(&mut batch, &Entry { cause: SKIPPED, ..entry }, cluster.clock.latest_ms());
+            }
+        }
+        planted_bug!(cluster, SitesTrustMarksWithGaps, return Ok(true));
+        if !batch.is_empty() {
+            cluster.strong.store().write(batch).map_err(fault)?;
+            outbox.sync(cluster).await.map_err(fault)?;
+        }
+        Ok(true)
+    }
+
+    /// Returns the kept writes of a series from a number on.
+    fn kept_of(
+        &self,
+        series: Series,
+        from: u64,
+    ) -> Result<impl Iterator<Item = Result<Entry, StoreError>>, StoreError> {
+        let kept = self.outbox.rows.kept(&**self.cluster.strong.store(), from.max(series.base()))?;
+        Ok(kept.take_while(move |entry| !entry.as_ref().is_ok_and(|entry| Series::of(entry.number) != series)))
+    }
+
+    /// Lists the writes that a mark covers although its member had lacked them. No survivor can tell whether it has them.
+    async fn refuse_skipped(&self, series: Series, mark: u64) -> Result<(), Error> {
+        loop {
+            let skipped = self.kept_of(series, 0).and_then(|kept| {
+                first_entries(kept.filter_ok(|entry| entry.cause == SKIPPED), self.most, |entry| entry.number <= mark)
+            });
+            match skipped.map_err(|error| error.at(self.cluster.config.me))? {
+                skipped if skipped.is_empty() => return Ok(()),
+                skipped => self.refuse_lost(skipped, Refusal::MayHaveRun).await?,
+            }
+        }
     }
 
     /// Returns the next kept writes above a mark, with those between them that still wait.

@@ -100,6 +100,7 @@ planted! {
     a_shop_that_takes_a_vote: further_shops, Router::NewZonesTakeVotes, ["the office cannot work alone"];
     a_site_that_skips_changes: site_disasters, Router::SitesSkipGaps, ["the copy of"];
     a_site_that_goes_back: site_disasters, Router::SitesGoBack, ["has gone back"];
+    a_mark_that_covers_lost_writes: site_disasters, Router::SitesTrustMarksWithGaps, ["vanish in a recovery"];
     a_write_that_is_booked_and_refused: site_marks, Router::SitesRefusedByOneMember, ["booked and refused"];
     a_site_that_forgets_what_is_booked: site_disasters, Router::SitesForgetBookedWrites, ["is Some(Booked)"];
     a_site_that_shows_a_page: chain, Router::SitesShowPages, ["half of a transaction"];

@@ -333,6 +333,12 @@ async fn recover(office: &mut Office, shop: &mut Shop, seed: u64) -> Result<(), 
     shop.machine.reach(&[1]);
     sleep(15 * NOTICE).await;
     check(has_it().await?, "a site has gone back to the state of a node that is cut off")?;
+    // The mark of the survivor then covers writes that it has never had.
+    let leaves_gap = seed.is_multiple_of(3);
+    if leaves_gap {
+        carts.batch().add_member("shop-1/later", "v").run().await.map_err(text)?;
+        until(async || check(shop.waiting() == 0, "a member that is behind takes no writes of a site")).await?;
+    }
     shop.machine.set_link(false);
     if seed % 2 == 1 {
         shop.machine.crash()?;
@@ -358,6 +364,11 @@ async fn recover(office: &mut Office, shop: &mut Shop, seed: u64) -> Result<(), 
     let shown = contents(&stock.with_deferred(), &KeyRange::all()).await?;
     let shown = ["sign", "overtaken", "declined", "sold"].map(|key| shown.get(key).map(String::as_str));
     check(shown == [Some("last"), Some("office"), Some("1"), None], &format!("second runs have left {shown:?}"))?;
+    if leaves_gap {
+        let listed = carts.deferred().all().await.map_err(text)?;
+        let unsure = listed.iter().filter(|write| write.refusal == Some(Refusal::MayHaveRun)).count();
+        return check(unsure == 3, &format!("writes of a site vanish in a recovery: it lists {unsure} of 3"));
+    }
     has_count(&carts, "shop-1/items", Some(3)).await?;
     let note = carts.get("shop-1/note").await.map_err(text)?.map(|note| note.value);
     check(note.as_deref() == Some(b"2"), &format!("second runs have left the note {note:?}"))
