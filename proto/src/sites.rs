@@ -69,6 +69,12 @@ impl Series {
         self.0 << COUNTING_BITS
     }
 
+    /// Returns the base of the next series, which is above all of its own numbers.
+    #[must_use]
+    pub fn end(self) -> u64 {
+        Series(self.0 + 1).base()
+    }
+
     /// Returns a later series. Two starts from the same disk get the same one with a probability of 2^-26.
     #[must_use]
     pub fn after(self, random: u64) -> Series {

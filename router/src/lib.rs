@@ -22,7 +22,8 @@
 //! | `replicas` | `Replicas` | the reconciler, switches, late writes, fallback copies | `serve`, `placement` |
 //! | `rescue` | `Rescue` | snapshots, dumps, recovery | `serve`, `replicas` |
 //!
-//! [`Router`] hands each call to its room, and `tasks` runs the tasks of all rooms. `planted` and `failpoint` serve only tests.
+//! [`Router`] hands each call to its room, and `tasks` runs the tasks of all rooms. `node_rows` encodes the rows of outboxes and sites.
+//! `planted` and `failpoint` serve only tests.
 //!
 //! The catalog is stored as ordinary keys of the system namespace, and every node of the cluster
 //! has a replica of it. A node derives its view from its own replica. Routing therefore reads only
@@ -55,6 +56,7 @@ mod cluster;
 mod config;
 mod failpoint;
 mod metrics;
+mod node_rows;
 mod placement;
 mod planted;
 mod replicas;

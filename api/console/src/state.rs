@@ -145,7 +145,8 @@ pub(crate) async fn details(client: &Client, DetailsQuery { namespace: name }: D
         client.usage(Some(name.as_str())),
         client.storage(Some(name.as_str()))
     );
-    let (usage, storage) = (usage.unwrap_or_default(), storage.unwrap_or_default());
+    let usage = usage.unwrap_or_default();
+    let storage = storage.unwrap_or_default();
     let (quota, used) = used(&usage, &storage).remove(&name).unzip();
     let told = || usage.values().flatten().flatten();
     json!({

@@ -45,7 +45,8 @@ impl Comparison {
             return Ok(Vec::new());
         }
         let mut open = std::mem::take(&mut self.open);
-        let (fan_out, most) = (FAN_OUT.get(), SPANS.get());
+        let fan_out = FAN_OUT.get();
+        let most = SPANS.get();
         let described = engines::off_thread(cluster, move |strong| {
             let rows = Stored::new(&**strong.store(), id.namespace);
             let mut spans = Vec::new();

@@ -218,11 +218,15 @@ impl Call<'_> {
                 if let Some(id) = request.attempt {
                     self.number(id).await?;
                 }
-                let why = format!("the centre has just switched {}", copy.name);
-                Err(Error::Unavailable { node: serving.cluster.config.me, why })
+                Err(self.just_switched())
             }
             (result, _) => result.map(|answer| self.own(answer)),
         }
+    }
+
+    fn just_switched(&self) -> Error {
+        let why = format!("the centre has just switched {}", self.copy.name);
+        Error::Unavailable { node: self.serving.cluster.config.me, why }
     }
 
     fn switched(&self) -> Error {
@@ -264,7 +268,7 @@ impl Call<'_> {
     }
 
     async fn relay(&self, attempt: Option<WriteId>) -> Result<Answer, Error> {
-        let Call { serving, copy, deadline, .. } = *self;
+        let Call { copy, deadline, .. } = *self;
         let request = DataRequest { attempt, ..self.for_centre() };
         let is_write = request.op.is_write();
         // A watch that begins at this revision may repeat changes, but misses none.
@@ -275,10 +279,7 @@ impl Call<'_> {
         }
 
         let mut answer = match sent {
-            Err(Error::EpochChanged { .. }) if !is_write => {
-                let why = format!("the centre has just switched {}", copy.name);
-                return Err(Error::Unavailable { node: serving.cluster.config.me, why });
-            }
+            Err(Error::EpochChanged { .. }) if !is_write => return Err(self.just_switched()),
             sent => self.own(sent?),
         };
         if let Outcome::Batch(batch) = &mut answer.outcome {

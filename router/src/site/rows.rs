@@ -10,11 +10,16 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use duet_proto::{NamespaceId, NamespaceName, Stamp, escape, frame, row, sites::Grants};
-use duet_store::{Batch, Family, StoreError, View, layout};
+use duet_store::{Batch, StoreError, View, layout};
 use duet_typed::{Rows, Stored};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
-use crate::cluster::copies::Held;
+use crate::{
+    cluster::copies::Held,
+    node_rows::{Reader, put},
+};
+
+pub(super) const READER: Reader = Reader { owner: "the site" };
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Saved {
@@ -26,7 +31,7 @@ pub(super) struct Saved {
 }
 
 pub(super) fn saved(store: &dyn View) -> Result<Saved, StoreError> {
-    Ok(get(store, &[layout::SITE, b"g"].concat())?.unwrap_or_default())
+    Ok(READER.get(store, &[layout::SITE, b"g"].concat())?.unwrap_or_default())
 }
 
 pub(super) fn save(batch: &mut Batch, saved: &Saved) {
@@ -35,12 +40,16 @@ pub(super) fn save(batch: &mut Batch, saved: &Saved) {
 
 pub(super) fn held(store: &dyn View, id: NamespaceId) -> Result<Option<Held>, StoreError> {
     let record = Stored::new(store, id).get(&row::copy_state_key())?;
-    record.as_ref().and_then(|record| record.live()).map(|value| frame::decode(value).map_err(unreadable)).transpose()
+    record
+        .as_ref()
+        .and_then(|record| record.live())
+        .map(|value| frame::decode(value).map_err(|error| READER.unreadable(&error)))
+        .transpose()
 }
 
 /// Returns the description and the version of the state that is being installed.
 pub(super) fn loading(store: &dyn View, name: &NamespaceName) -> Result<Option<(Held, Stamp)>, StoreError> {
-    get(store, &loading_key(name))
+    READER.get(store, &loading_key(name))
 }
 
 pub(super) fn loading_key(name: &NamespaceName) -> Bytes {
@@ -51,25 +60,8 @@ pub(super) fn stage_prefix(name: &NamespaceName) -> Vec<u8> {
     prefix(b's', name)
 }
 
-pub(super) fn put(batch: &mut Batch, key: Bytes, value: &impl Serialize) {
-    let value = layout::guard(&key, &frame::encode(value));
-    batch.put(Family::Node, key, value);
-}
-
-pub(super) fn decode<T: DeserializeOwned>(key: &[u8], value: &Bytes) -> Result<T, StoreError> {
-    frame::decode(&layout::unguard(key, value)?).map_err(unreadable)
-}
-
-fn get<T: DeserializeOwned>(store: &dyn View, key: &[u8]) -> Result<Option<T>, StoreError> {
-    store.get(Family::Node, key)?.map(|value| decode(key, &value)).transpose()
-}
-
 fn prefix(kind: u8, name: &NamespaceName) -> Vec<u8> {
     let mut key = [layout::SITE, &[kind]].concat();
     escape(name.as_str().as_bytes(), &mut key);
     key
-}
-
-fn unreadable(error: duet_proto::Error) -> StoreError {
-    StoreError::corrupt(format!("a row of the site cannot be read: {error}"))
 }

@@ -23,6 +23,7 @@ use crate::{
         Cluster, PLAN_TIMEOUT, SOON,
         copies::{Held, SiteCopy},
     },
+    node_rows,
     serve::outbox,
 };
 
@@ -105,7 +106,7 @@ impl<'a> Stage<'a> {
             let fault = |error: StoreError| error.at(cluster.config.me);
             self.spill().map_err(fault)?;
             let mut batch = Batch::new();
-            rows::put(&mut batch, rows::loading_key(&copy.name), &(&held, version));
+            node_rows::put(&mut batch, rows::loading_key(&copy.name), &(&held, version));
             cluster.committer.submit(batch).await.map_err(fault)?;
             return self.load(held, version).await;
         }
@@ -214,7 +215,7 @@ impl<'a> Stage<'a> {
         let prefix = rows::stage_prefix(&self.copy.name);
         let mut batch = Batch::new();
         for (place, entry) in std::mem::take(&mut self.memory) {
-            rows::put(&mut batch, [&prefix[..], &place].concat().into(), &entry);
+            node_rows::put(&mut batch, [&prefix[..], &place].concat().into(), &entry);
         }
         self.bytes = 0;
         self.is_on_disk = true;
@@ -230,7 +231,9 @@ impl<'a> Stage<'a> {
         let to = places.end.as_ref().map_or_else(|| layout::after_prefix(&prefix), key);
         let found = self.cluster.strong.store().scan(Family::Node, &key(&places.start), Some(&to))?;
         let skipped = prefix.len();
-        Ok(found.map(move |row| row.and_then(|(key, value)| Ok((key.slice(skipped..), rows::decode(&key, &value)?)))))
+        Ok(found.map(move |row| {
+            row.and_then(|(key, value)| Ok((key.slice(skipped..), rows::READER.decode(&key, &value)?)))
+        }))
     }
 
     /// Returns the batch that deletes all rows of the stage.

@@ -54,7 +54,8 @@ pub(super) fn render(report: &Report, extent: Extent) -> String {
     }
 
     let notes = lines("·", &report.first_notes(), usize::MAX, "note") + &lines("·", &report.notes, NOTES, "note");
-    let (nodes, namespaces) = (nodes(report, most(ROWS)), namespaces(report, most(ROWS)));
+    let nodes = nodes(report, most(ROWS));
+    let namespaces = namespaces(report, most(ROWS));
     format!("{shown}{notes}\n{nodes}\n{namespaces}\nFor each replica: duet status --all")
 }
 

@@ -46,7 +46,8 @@ impl Report {
             }
             [] => {
                 let served = self.namespaces.iter().filter(|row| row.id != NamespaceId::SYSTEM.0).count();
-                let (served, nodes) = (counted(served as u64, "namespace"), counted(self.nodes.len() as u64, "node"));
+                let served = counted(served as u64, "namespace");
+                let nodes = counted(self.nodes.len() as u64, "node");
                 (Level::Good, format!("Healthy. {served} on {nodes}."))
             }
         };

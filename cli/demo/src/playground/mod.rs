@@ -466,7 +466,8 @@ pub(crate) async fn connect(Context { endpoints, cacert, cert, key, .. }: Contex
 
 fn write_variables(path: &Path, context: &Context, urls: &[String]) -> Result<(), Failure> {
     let [cacert, cert, key] = [&context.cacert, &context.cert, &context.key].map(|file| quoted(file));
-    let (endpoints, urls) = (context.endpoints.join(","), urls.join(","));
+    let endpoints = context.endpoints.join(",");
+    let urls = urls.join(",");
     let text = format!(
         "DUET_ENDPOINTS={endpoints}\nDUET_CACERT={cacert}\nDUET_CERT={cert}\nDUET_KEY={key}\nDUET_URLS={urls}\n"
     );

@@ -74,7 +74,8 @@ impl SiteCall<'_> {
     /// Returns a later cursor if a member says that a copy is current. After a failure, the site finds out for itself.
     async fn check(self, check: Check) -> Option<CopyCursor> {
         let call = SiteCall { deadline: Deadline::after(self.deadline.timeout / 2), ..self };
-        let (name, since) = (check.namespace.clone(), check.since.clone());
+        let name = check.namespace.clone();
+        let since = check.since.clone();
         let request = Request::Query(Query::Site(SiteRequest::Check(check).into()));
         let Ok(Response::Site(answer)) = call.at_member(&name, Some(&since), &request).await else { return None };
         if let SiteAnswer::Checked(cursor) = *answer { cursor } else { None }

@@ -60,7 +60,7 @@ pub(super) async fn run(turn: &mut Turn<'_>, writes: &mut VecDeque<Queued>) -> V
         // Each series of a site has a mark of its own.
         let copy = cluster.copy(&outbox.rows.name);
         let series = Series::of(first);
-        let room = if copy.is_some() { most.min((Series(series.0 + 1).base() - first) as usize) } else { most };
+        let room = if copy.is_some() { most.min((series.end() - first) as usize) } else { most };
         let sent = Vec::from_iter(writes.iter().map(|queued| &queued.write).take(room).take_while(fits));
         let count = sent.len();
         let until = sent.iter().map(|write| write.until).fold(*until, Instant::min);

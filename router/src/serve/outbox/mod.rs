@@ -260,7 +260,7 @@ pub(crate) fn open_series(serving: &Serving, name: &NamespaceName) -> Result<(u6
         && let Some(entry) = outbox.rows.waiting(store, from)?.next().transpose()?
     {
         open.push(Series::of(entry.number));
-        from = Series(Series::of(entry.number).0 + 1).base();
+        from = Series::of(entry.number).end();
     }
     // A fresh write has no entry yet, but may get one.
     open.extend(series.map(|_| Series::of(totals.last)).filter(|present| open.last() != Some(present)));

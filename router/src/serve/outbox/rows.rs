@@ -31,10 +31,15 @@ use duet_proto::{
 };
 use duet_store::{Batch, Family, StoreError, View, layout};
 use itertools::Itertools;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
 use super::overlay::{Effect, Target};
-use crate::cluster::copies::History;
+use crate::{
+    cluster::copies::History,
+    node_rows::{Reader, put},
+};
+
+const READER: Reader = Reader { owner: "an outbox" };
 
 const TOTALS: u8 = b't';
 const ENTRY: u8 = b'e';
@@ -140,7 +145,7 @@ impl Entry {
 
     fn decode(key: &[u8], value: &Bytes) -> Result<Entry, StoreError> {
         let (mut entry, tail): (Entry, Option<EntryTail>) =
-            frame::decode_with_tail(&layout::unguard(key, value)?).map_err(unreadable)?;
+            frame::decode_with_tail(&layout::unguard(key, value)?).map_err(|error| READER.unreadable(&error))?;
         if let Some((terms, otherwise, cause, certificate)) = tail {
             entry.terms = Some(terms);
             entry.intent.otherwise = otherwise;
@@ -219,7 +224,7 @@ pub(super) fn all_totals(store: &dyn View) -> Result<Vec<(NamespaceName, Totals)
     let read = |(key, value): (Bytes, Bytes)| {
         let name =
             unescape(&key[from.len()..]).and_then(|(name, _)| NamespaceName::new(str::from_utf8(&name).ok()?).ok());
-        Ok((name.ok_or_else(|| StoreError::corrupt("an outbox has no name"))?, decode(&key, &value)?))
+        Ok((name.ok_or_else(|| StoreError::corrupt("an outbox has no name"))?, READER.decode(&key, &value)?))
     };
     store.scan(Family::Node, &from, Some(&to))?.map(|row| row.and_then(read)).collect()
 }
@@ -354,7 +359,7 @@ impl Rows {
         )?;
         Ok(rows.map(|row| {
             let (key, value) = row?;
-            let (_, mut entry, terms, otherwise, cause): Kept = decode(&key, &value)?;
+            let (_, mut entry, terms, otherwise, cause): Kept = READER.decode(&key, &value)?;
             entry.intent.otherwise = otherwise;
             Ok(Entry { terms, cause, ..entry })
         }))
@@ -362,7 +367,7 @@ impl Rows {
 
     /// Returns the highest number among the kept entries of a series, or 0.
     pub(super) fn last_kept(&self, store: &dyn View, series: Series) -> Result<u64, StoreError> {
-        let [from, to] = [series, Series(series.0 + 1)].map(|series| self.numbered_key(KEPT, series.base()));
+        let [from, to] = [series.base(), series.end()].map(|number| self.numbered_key(KEPT, number));
         let last = store.scan_reverse(Family::Node, &from, Some(&to))?.next().transpose()?;
         Ok(last.and_then(|(key, _)| key.last_chunk().copied()).map_or(0, u64::from_be_bytes))
     }
@@ -375,7 +380,7 @@ impl Rows {
         for row in store.scan_reverse(Family::Node, &from, Some(&to))? {
             let (key, value) = row?;
             used += value.len() as u64;
-            if used > room || decode::<Kept>(&key, &value)?.0 < before_ms {
+            if used > room || READER.decode::<Kept>(&key, &value)?.0 < before_ms {
                 batch.delete_range(Family::Node, from, layout::after_prefix(&key));
                 break;
             }
@@ -384,7 +389,7 @@ impl Rows {
     }
 
     pub(super) fn history(&self, store: &dyn View) -> Result<Option<History>, StoreError> {
-        get(store, &self.prefix(HISTORY))
+        READER.get(store, &self.prefix(HISTORY))
     }
 
     pub(super) fn put_history(&self, batch: &mut Batch, history: History) {
@@ -395,7 +400,7 @@ impl Rows {
 
     /// Returns the last number that fresh writes may have used. They leave no other row.
     pub(super) fn reserved(&self, store: &dyn View) -> Result<u64, StoreError> {
-        Ok(get(store, &self.prefix(RESERVED))?.unwrap_or(0))
+        Ok(READER.get(store, &self.prefix(RESERVED))?.unwrap_or(0))
     }
 
     pub(super) fn reserve(&self, batch: &mut Batch, last: u64) {
@@ -410,7 +415,7 @@ impl Rows {
     pub(super) fn was_issued(&self, store: &dyn View, number: u64) -> Result<bool, StoreError> {
         let to = layout::after_prefix(&self.numbered_key(ISSUED, number));
         let series = store.scan_reverse(Family::Node, &self.prefix(ISSUED), Some(&to))?.next().transpose()?;
-        series.map_or(Ok(false), |(key, last)| Ok(number <= decode(&key, &last)?))
+        series.map_or(Ok(false), |(key, last)| Ok(number <= READER.decode(&key, &last)?))
     }
 
     pub(super) fn note_departure(&self, batch: &mut Batch, number: u64, departure: &Departure) {
@@ -418,7 +423,7 @@ impl Rows {
     }
 
     pub(super) fn departure(&self, store: &dyn View, number: u64) -> Result<Option<Departure>, StoreError> {
-        get(store, &self.numbered_key(DEPARTED, number))
+        READER.get(store, &self.numbered_key(DEPARTED, number))
     }
 
     /// Returns the numbers and the targets of all writes from a number on, except for those that have run as they were shown.
@@ -433,7 +438,7 @@ impl Rows {
         let departed = rows.map(|row| {
             let (key, value) = row?;
             let number = key.last_chunk().map_or(0, |number| u64::from_be_bytes(*number));
-            let targets = decode::<Departure>(&key, &value)?.targets;
+            let targets = READER.decode::<Departure>(&key, &value)?.targets;
             Ok(WriteTargets { number, bytes: value.len() as u64, targets })
         });
         let listed = self.entries(store, from)?.map_ok(|entry| WriteTargets {
@@ -456,7 +461,7 @@ impl Rows {
 
     /// Returns the number of the entry with an attempt.
     pub(super) fn number_of(&self, store: &dyn View, attempt: &WriteId) -> Result<Option<u64>, StoreError> {
-        get(store, &self.attempt_key(ATTEMPT, attempt))
+        READER.get(store, &self.attempt_key(ATTEMPT, attempt))
     }
 
     pub(super) fn note_proposal(&self, batch: &mut Batch, attempt: &WriteId, now_ms: u64) {
@@ -472,7 +477,7 @@ impl Rows {
     }
 
     pub(super) fn attempt(&self, store: &dyn View, id: &WriteId) -> Result<Option<Attempt>, StoreError> {
-        Ok(get::<(u64, Attempt)>(store, &self.attempt_key(NOTED, id))?.map(|(_, attempt)| attempt))
+        Ok(READER.get::<(u64, Attempt)>(store, &self.attempt_key(NOTED, id))?.map(|(_, attempt)| attempt))
     }
 
     /// Notes the ids in the changes of a site's entry. Its copy has no receipts.
@@ -492,7 +497,9 @@ impl Rows {
         id: &Bytes,
         now_ms: u64,
     ) -> Result<Option<i64>, StoreError> {
-        let Some((noted_ms, number, amount)) = get::<(u64, u64, i64)>(store, &self.addition_key(element, id))? else {
+        let Some((noted_ms, number, amount)) =
+            READER.get::<(u64, u64, i64)>(store, &self.addition_key(element, id))?
+        else {
             return Ok(None);
         };
         let is_recent = now_ms < noted_ms.saturating_add(limits::ADDITION_ID_MS);
@@ -517,7 +524,7 @@ impl Rows {
     }
 
     pub(super) fn certificates(&self, store: &dyn View, name: Fingerprint) -> Result<Option<Vec<Bytes>>, StoreError> {
-        get(store, &self.certificates_key(name))
+        READER.get(store, &self.certificates_key(name))
     }
 
     pub(super) fn forget_certificates(&self, store: &dyn View, batch: &mut Batch) -> Result<(), StoreError> {
@@ -543,7 +550,7 @@ impl Rows {
         let Some(first) = store.scan(Family::Node, &from, Some(&to))?.next().transpose()? else { return Ok(None) };
         let last =
             store.scan_reverse(Family::Node, &from, Some(&to))?.next().transpose()?.unwrap_or_else(|| first.clone());
-        Ok(Some([decode(&first.0, &first.1)?, decode(&last.0, &last.1)?]))
+        Ok(Some([READER.decode(&first.0, &first.1)?, READER.decode(&last.0, &last.1)?]))
     }
 
     /// Returns the effect of one entry on a target.
@@ -553,7 +560,7 @@ impl Rows {
         entry: &Entry,
         target: &[u8],
     ) -> Result<Option<Effect>, StoreError> {
-        get(store, &self.effect_key(entry.id(), target, entry.number))
+        READER.get(store, &self.effect_key(entry.id(), target, entry.number))
     }
 
     /// Returns the times at which values of waiting entries end, from a time on, each with the number of its entry.
@@ -567,7 +574,7 @@ impl Rows {
             &self.ending_key(from_ms, 0),
             Some(&layout::after_prefix(&self.prefix(ENDING))),
         )?;
-        Ok(rows.map(|row| row.and_then(|(key, value)| decode(&key, &value))))
+        Ok(rows.map(|row| row.and_then(|(key, value)| READER.decode(&key, &value))))
     }
 
     /// Returns whether an entry has an effect that only the second part of its batch explains.
@@ -665,21 +672,4 @@ impl Rows {
 
 fn prefix(kind: u8) -> Vec<u8> {
     [layout::OUTBOX, &[kind]].concat()
-}
-
-fn put(batch: &mut Batch, key: Bytes, value: &impl Serialize) {
-    let value = layout::guard(&key, &frame::encode(value));
-    batch.put(Family::Node, key, value);
-}
-
-fn get<T: DeserializeOwned>(store: &dyn View, key: &[u8]) -> Result<Option<T>, StoreError> {
-    store.get(Family::Node, key)?.map(|value| decode(key, &value)).transpose()
-}
-
-fn decode<T: DeserializeOwned>(key: &[u8], value: &Bytes) -> Result<T, StoreError> {
-    frame::decode(&layout::unguard(key, value)?).map_err(unreadable)
-}
-
-fn unreadable(error: duet_proto::Error) -> StoreError {
-    StoreError::corrupt(format!("a row of an outbox cannot be read: {error}"))
 }

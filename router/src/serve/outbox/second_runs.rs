@@ -170,7 +170,7 @@ impl Drain<'_> {
                 }
                 *outbox.stall.lock() = None;
             }
-            from = Series(series.0 + 1).base();
+            from = series.end();
         }
 
         self.known = None;
@@ -182,8 +182,9 @@ impl Drain<'_> {
     /// centre has another history. If not, they belong to earlier series, or an eventual member lacks them for now.
     pub(super) async fn may_follow(&self, copy: &SiteCopy, series: Series, mark: u64) -> Result<bool, Error> {
         let Drain { cluster, outbox, .. } = *self;
+        let fault = |error: StoreError| error.at(cluster.config.me);
         let later = outbox.rows.kept(&**cluster.strong.store(), mark + 1).map(|mut kept| kept.next().is_some());
-        if later.map_err(|error| error.at(cluster.config.me))? {
+        if later.map_err(fault)? {
             let late = |_| engines::changing(&copy.name, "this site is updating its copy");
             timeout(TIMEOUT, copy.refresh()).await.map_err(late)?;
         }
@@ -192,7 +193,6 @@ impl Drain<'_> {
         }
 
         // The next mark of this member will cover these writes without their data.
-        let fault = |error: StoreError| error.at(cluster.config.me);
         let mut batch = Batch::new();
         for entry in self.kept_of(series, mark + 1).map_err(fault)? {
             let entry = entry.map_err(fault)?;
@@ -233,7 +233,8 @@ impl Drain<'_> {
 
     /// Returns the next kept writes above a mark, with those between them that still wait.
     fn lost(&self, series: Series, mark: u64) -> Result<Vec<Entry>, StoreError> {
-        let (rows, store) = (&self.outbox.rows, &**self.cluster.strong.store());
+        let rows = &self.outbox.rows;
+        let store = &**self.cluster.strong.store();
         let from = series.base().max(mark + 1);
         let last = rows.last_kept(store, series)?;
         let number = |entry: &Result<Entry, StoreError>| entry.as_ref().map_or(0, |entry| entry.number);

@@ -82,7 +82,8 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     let fleet = Fleet::enrol(&machines, sites).await?;
     let listening = fleet.listen().await?;
     let bytes = || anyhow::Ok([link.counted(SITE)?, link.counted(leaf::LEAF)?]);
-    let (first, long) = (bytes()?, if args.short { time } else { Duration::from_secs(120) });
+    let first = bytes()?;
+    let long = if args.short { time } else { Duration::from_secs(120) };
     let with_fleet = machines.centre_use(long).await?;
     for (at, (name, last)) in ["site", "leaf node"].into_iter().zip(bytes()?).enumerate() {
         let month = (last - first[at]) as f64 * MONTH_S / long.as_secs_f64();
@@ -132,7 +133,8 @@ async fn catch_up(
             figures.note(&format!("{round}: MB to the leaf node"), (link.counted(leaf::LEAF)? - before) as f64 / 1e6);
         }
 
-        let (before, began) = (link.counted(SITE)?, Instant::now());
+        let before = link.counted(SITE)?;
+        let began = Instant::now();
         machines.start_site().await?;
         let copy = machines.at_site().await?.namespace("prices")?.consistency(Consistency::Local);
         while !copy.get("round").await.is_ok_and(|found| found.is_some_and(|found| found.value == round)) {
@@ -198,7 +200,8 @@ async fn return_at_once(
     time: Duration,
     figures: &mut Figures,
 ) -> Result<()> {
-    let (done, has_ended) = (AtomicU64::new(0), AtomicBool::new(false));
+    let done = AtomicU64::new(0);
+    let has_ended = AtomicBool::new(false);
     let client = async |number| {
         while !has_ended.load(Relaxed) {
             orders.put(format!("office/{number}/{}", rand::random::<u8>()), vec![0; VALUE_BYTES]).await?;
@@ -212,7 +215,8 @@ async fn return_at_once(
         sleep(time / 2).await;
         let alone = rate(0, began);
 
-        let (before, began) = (done.load(Relaxed), Instant::now());
+        let before = done.load(Relaxed);
+        let began = Instant::now();
         fleet.bring_backlogs(writes).await?;
         figures.note("the fleet returns: seconds until all writes have run", began.elapsed().as_secs_f64());
         figures.note("the fleet returns: rate of the centre's clients, beside before", rate(before, began) / alone);
