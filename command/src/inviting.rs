@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use duet_client::Client;
 use duet_proto::{
-    Admin, Grant, Grantee, Response, Role,
-    enrolment::{EnrolmentAdmin, Enrolments, Fingerprint, Invitation, Invitee},
+    Admin, Grant, Grantee, Response, RightsTable, Role,
+    enrolment::{EnrolmentAdmin, Enrolments, Fingerprint, Invitation, Invitee, KeyOwner},
 };
 use duet_routing::{AdminHandle, NodeAnswer, Routed};
 use duet_transport::enrolment::{Purpose, Token};
@@ -57,11 +57,40 @@ pub async fn invite_site(
     grants: &[Grant],
     lifetime: Duration,
 ) -> Result<Invited, Failure> {
+    if !grants.is_empty() {
+        check_unused(client, name, grants).await?;
+    }
     let invited = invite(client, Invitee::Client { name: name.into(), role: Role::Site }, 1, lifetime).await?;
     for grant in grants {
         client.admin().grant(Grantee::User(name.into()), grant.clone()).await?;
     }
     Ok(invited)
+}
+
+/// Refuses a new site that would get more than its grants. They may be those of a certificate that was issued by hand.
+async fn check_unused(client: &Client, name: &str, grants: &[Grant]) -> Result<(), Failure> {
+    let tables = client.admin().rights(None).await?;
+    let has_others = |table: &RightsTable| {
+        let roles =
+            table.users.get(name).filter(|user| user.password.is_none()).into_iter().flat_map(|user| &user.roles);
+        roles
+            .map(|role| table.roles.get(role))
+            .any(|held| held.is_none_or(|held| held.iter().any(|one| !grants.contains(one))))
+    };
+    if !tables.iter().any(|named| has_others(&named.realm)) {
+        return Ok(());
+    }
+
+    let Enrolments { clients, invitations, .. } = ask(client, EnrolmentAdmin::List).await?;
+    let owner = KeyOwner::Client { name: name.into(), role: Role::Site };
+    let invitee = Invitee::Client { name: name.into(), role: Role::Site };
+    if clients.iter().any(|(_, key)| key.owner == owner) || invitations.iter().any(|(_, one)| one.invitee == invitee)
+    {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "{name} has other permissions already; give the site another name, or invite it without --grant to hand it these"
+    )))
 }
 
 /// Sends a request about invitations and keys.

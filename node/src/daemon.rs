@@ -570,7 +570,22 @@ async fn first_certificates(config: &Resolved, store: Option<&dyn Store>) -> Res
 fn store_options(config: &Resolved) -> RocksOptions {
     let budget = Budget::new(config.limits.memory_bytes.unwrap_or(memory::LEAST));
     let cache_bytes = config.disk.cache_bytes.unwrap_or(budget.cache());
-    RocksOptions { cache_bytes, memtable_bytes: budget.memtables(), ..RocksOptions::default() }
+    let of_node = RocksOptions { cache_bytes, memtable_bytes: budget.memtables(), ..RocksOptions::default() };
+    if config.centre.is_none() {
+        return of_node;
+    }
+
+    // A site shares a small machine with other programs. It has the blocks of a node only while it reads.
+    let memtable_bytes = Budget::new(memory::LEAST).memtables();
+    match config.disk.cache_bytes {
+        Some(_) => RocksOptions { memtable_bytes, ..of_node },
+        None => RocksOptions {
+            cache_bytes: memory::SITE_CACHE,
+            borrowed_bytes: cache_bytes / 4,
+            memtable_bytes,
+            ..of_node
+        },
+    }
 }
 
 fn open_store(config: &Resolved, options: &RocksOptions) -> Result<Arc<dyn Store>, Failure> {

@@ -15,6 +15,8 @@ use sysinfo::System;
 
 /// The smallest budget, in bytes. It also applies if the amount of memory is unknown.
 pub(crate) const LEAST: usize = 256 << 20;
+/// The default cache of a site, in bytes.
+pub(crate) const SITE_CACHE: usize = 8 << 20;
 /// The part of the budget from which requests are refused, in percent. Those under way still need memory.
 const SHORT_PERCENT: usize = 80;
 /// The size of the process is read again after this time.

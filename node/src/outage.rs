@@ -1,4 +1,5 @@
-//! The times that a node needs if it starts while it is cut off: the last time that had passed, and that of its last contact with a majority.
+//! The times that a node needs if it starts while it is cut off: the last time that had passed, that of its last contact with a
+//! majority, and its running time.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
@@ -19,10 +20,11 @@ const SAVE_EVERY: Duration = Duration::from_secs(10);
 pub(crate) struct LastContact(AtomicU64);
 
 impl LastContact {
-    /// Reads both times from the disk, and tells the clock the first one.
+    /// Reads the times from the disk, and tells the clock the other two.
     pub(crate) fn load(store: &dyn View, clock: &NodeClock) -> Result<LastContact, StoreError> {
         let (passed_ms, contact_ms) = saved_times(store)?.unwrap_or((0, clock.wall_ms()));
         clock.note_passed(passed_ms);
+        clock.note_running(notes::read(store, layout::RUNNING)?.unwrap_or(0));
         Ok(LastContact(contact_ms.into()))
     }
 
@@ -37,7 +39,7 @@ pub(crate) fn saved_times(store: &dyn View) -> Result<Option<(u64, u64)>, StoreE
     notes::read(store, layout::TIME)
 }
 
-/// Follows both times, and saves them with the [`Anchor`]. Never ends.
+/// Follows the times, and saves them with the [`Anchor`]. Never ends.
 pub(crate) async fn keep_times(node: Node) -> String {
     let mut saved = Instant::now();
     let mut had_majority = false;
@@ -59,6 +61,7 @@ pub(crate) async fn keep_times(node: Node) -> String {
         {
             let mut batch = Batch::new();
             notes::put(&mut batch, layout::TIME, &(passed_ms, node.last_contact().time_ms()));
+            notes::put(&mut batch, layout::RUNNING, &node.clock().running_ms());
             if let Some(anchor) = anchor {
                 saved_anchor.insert(anchor).save(&mut batch);
             }

@@ -42,7 +42,8 @@ impl Stamp {
 /// Formats the stamp as `EPOCH-MILLIS.COUNTER-NODE`, which [`Stamp::from_str`] reads.
 impl fmt::Display for Stamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&format!("{}-{}-{}", self.epoch, self.hlc, self.node))
+        let text = format_args!("{}-{}-{}", self.epoch, self.hlc, self.node);
+        if f.width().is_some() { f.pad(&text.to_string()) } else { f.write_fmt(text) }
     }
 }
 

@@ -176,6 +176,20 @@ pub enum Planted {
     SitesGoBack,
     /// Lets a site forget the writes that its centre has decided.
     SitesForgetBookedWrites,
+    /// Serves a copy after a crash as the store has it, without the last entries of the log.
+    SitesForgetTheirLog,
+    /// Lets the eventual addition of a site begin a new value, if the TTL of the shown one ends before its replay.
+    SiteAdditionsOutliveTtls,
+    /// Counts a waiting TTL from a time that is behind by the downtime of its node.
+    TtlsCountByLaggingTime,
+    /// Leaves a write that a client has run again as booked, although a restore has undone that.
+    SitesForgetWritesRunAgain,
+    /// Leaves a write as refused, although a later restore has brought it back.
+    SitesListRestoredWrites,
+    /// Answers the fresh write of a site before its kept row is synced.
+    SitesAnswerBeforeKeeping,
+    /// Ends a typed value between the second runs of its renewals.
+    SecondRunsEndRenewedValues,
     /// Lets an eventual member refuse the write of a site without asking the others.
     SitesRefusedByOneMember,
     /// Lets a site trust a mark whose member has lacked earlier writes.

@@ -5,7 +5,10 @@ mod shared;
 use std::{
     collections::BTreeSet,
     fmt, fs,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -75,6 +78,8 @@ impl WallClock for SystemClock {
 pub struct NodeClock {
     wall: Arc<dyn WallClock>,
     began: Instant,
+    /// The running time before this start.
+    ran_ms: AtomicU64,
     drift_ms: u64,
     time: Mutex<SharedTime>,
 }
@@ -91,7 +96,7 @@ impl NodeClock {
     #[must_use]
     pub fn new(wall: Arc<dyn WallClock>, drift_ms: u64) -> Arc<NodeClock> {
         let time = SharedTime::new(wall.now_ms(), 0, drift_ms).into();
-        Arc::new(NodeClock { wall, began: Instant::now(), drift_ms, time })
+        Arc::new(NodeClock { wall, began: Instant::now(), ran_ms: AtomicU64::new(0), drift_ms, time })
     }
 
     /// Returns the time of the cluster, in milliseconds since the Unix epoch. Stamps and lifetimes
@@ -295,6 +300,17 @@ impl NodeClock {
     #[must_use]
     pub fn steady_ms(&self) -> u64 {
         self.began.elapsed().as_millis() as u64
+    }
+
+    /// Returns the time for which the node has run in all its starts, in milliseconds. A crash takes it back by some seconds.
+    #[must_use]
+    pub fn running_ms(&self) -> u64 {
+        self.ran_ms.load(Relaxed).saturating_add(self.steady_ms())
+    }
+
+    /// Notes a running time that the node had reached before this start.
+    pub fn note_running(&self, ran_ms: u64) {
+        self.ran_ms.fetch_max(ran_ms, Relaxed);
     }
 
     fn time(&self) -> MutexGuard<'_, SharedTime> {

@@ -44,6 +44,8 @@ pub const FALLBACK: &[u8] = b"fallback/";
 pub const TIME: &[u8] = b"time";
 /// In `node`: the time of the cluster beside the clocks of the machine.
 pub const ANCHOR: &[u8] = b"anchor";
+/// In `node`: the time for which the node has run, in all its starts.
+pub const RUNNING: &[u8] = b"running";
 /// The key of the node's latest starts.
 pub const STARTS: &[u8] = b"starts";
 /// The key of the known positions of the other nodes' disks.

@@ -9,6 +9,7 @@
 //! cases. It is written after each sync but never synced itself. Any version of it that survives is
 //! therefore a correct lower bound.
 
+mod block_cache;
 mod cold;
 mod ingest;
 mod log_ends;
@@ -46,6 +47,7 @@ use rocksdb::{
 use self_cell::self_cell;
 
 use self::{
+    block_cache::BlockCache,
     cold::{Cold, in_memory},
     reclaim::Reclaimer,
     scan::Source,
@@ -65,6 +67,8 @@ pub struct RocksOptions {
     /// blocks, indexes and filters. A cached record takes less memory than its block, and it stays
     /// valid after a compaction. 128 MiB; at least 1 MiB.
     pub cache_bytes: usize,
+    /// Further memory for blocks, in bytes. The store gives it back when it has loaded no block for a minute. 0.
+    pub borrowed_bytes: usize,
     /// The memory for data that is not in table files yet, for all families, in bytes. Beyond it,
     /// memtables are flushed. During a flush, more memory is used: up to eight times as much if
     /// flushes cannot keep up with the load. 64 MiB; at least 4 MiB.
@@ -84,6 +88,7 @@ impl Default for RocksOptions {
     fn default() -> RocksOptions {
         RocksOptions {
             cache_bytes: 128 << 20,
+            borrowed_bytes: 0,
             memtable_bytes: 64 << 20,
             wal_bytes: 24 << 20,
             background_jobs: 3,
@@ -101,6 +106,7 @@ pub struct RocksStore {
     db: Arc<DB>,
     path: PathBuf,
     row_cache: Arc<RowCache>,
+    _blocks: BlockCache,
     cold: Arc<Cold>,
     sparse: Arc<Mutex<SparseRanges>>,
     counted: Arc<CountedParts>,
@@ -149,7 +155,8 @@ impl RocksStore {
         create_dir(path).map_err(|e| io_error("cannot create the data directory", path, &e))?;
         log_ends::mark(&path.join("db"))
             .map_err(|e| io_error("cannot mark the end of the log files in", path, &e))?;
-        let db = open_db(&path.join("db"), path, options)?;
+        let blocks = BlockCache::new(options).map_err(|e| io_error("cannot start a thread for", path, &e))?;
+        let db = open_db(&path.join("db"), path, &blocks.cache, options)?;
         check_tables(&db, &path.join("db"))?;
         sync_dir(path).map_err(|e| io_error("cannot sync the data directory", path, &e))?;
         let synced = Watermark::open(&path.join("synced"))?;
@@ -166,6 +173,7 @@ impl RocksStore {
             db: Arc::new(db),
             path: path.to_owned(),
             row_cache: Arc::new(RowCache::new(options.cache_bytes / 4 * 3)),
+            _blocks: blocks,
             cold: Arc::default(),
             sparse: Arc::default(),
             counted: Arc::default(),
@@ -567,9 +575,8 @@ fn check_processor() -> Result<(), StoreError> {
     Ok(())
 }
 
-fn open_db(db: &Path, path: &Path, limits: &RocksOptions) -> Result<DB, StoreError> {
-    let cache = Cache::new_hyper_clock_cache((limits.cache_bytes / 4).max(1 << 20), 0);
-    let families = Family::ALL.map(|f| ColumnFamilyDescriptor::new(f.name(), family_options(f, &cache, limits)));
+fn open_db(db: &Path, path: &Path, cache: &Cache, limits: &RocksOptions) -> Result<DB, StoreError> {
+    let families = Family::ALL.map(|f| ColumnFamilyDescriptor::new(f.name(), family_options(f, cache, limits)));
     DB::open_cf_descriptors(&database_options(limits), db, families).map_err(|e| match e.kind() {
         // Another process or this one has the lock.
         ErrorKind::IOError

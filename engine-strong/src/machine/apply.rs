@@ -213,8 +213,8 @@ impl ApplyRun<'_> {
                     (request, Ok(Outcome::Written(self.state.last)))
                 }
                 Command::RaiseRevision { request, revision } => (request, self.raise_revision(revision)),
-                Command::Install { request, records, version, is_part } => {
-                    (request, Ok(self.install(records, version, is_part)?))
+                Command::Install { request, records, version, is_part, time_ms } => {
+                    (request, Ok(self.install(records, version, is_part, time_ms)?))
                 }
                 Command::BarRenewals { request } => (request, self.bar_renewals()?),
                 Command::Expire { request, proposed } => (request, self.expire(proposed, request.node)?),
@@ -369,6 +369,7 @@ impl ApplyRun<'_> {
         records: Vec<(Bytes, Option<Record>)>,
         version: Stamp,
         is_part: bool,
+        time_ms: u64,
     ) -> Result<Outcome, MachineError> {
         *self.is_copy = true;
         self.state.last = version;
@@ -376,6 +377,11 @@ impl ApplyRun<'_> {
             match self.load(&key)? {
                 old if old == new => {}
                 old if is_part || row::is_bookkeeping(&key) => self.replace_silently(key, old, new),
+                Some(old)
+                    if new.is_none() && row::is_plain(&key) && old.deadline().is_some_and(|end| end <= time_ms) =>
+                {
+                    self.delete(key, Some(old), version, true);
+                }
                 old => self.replace(key, old, new),
             }
         }

@@ -154,6 +154,8 @@ pub enum Command {
         version: Stamp,
         /// Whether the changes are only a part of a state, of which no watcher may hear.
         is_part: bool,
+        /// The time of the site. A value that goes after its deadline has expired.
+        time_ms: u64,
     },
 }
 

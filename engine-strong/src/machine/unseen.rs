@@ -8,7 +8,7 @@
 //! ```
 
 use bytes::Bytes;
-use duet_proto::{Action, KeyRange, Kind, NodeId, Record, Stamp, TypedAction, deferred::Seen, row};
+use duet_proto::{Action, Hlc, KeyRange, Kind, NodeId, Record, Stamp, TypedAction, deferred::Seen, row};
 use duet_typed::{Rows, Stored};
 
 use super::{MachineError, apply::ApplyRun};
@@ -49,6 +49,12 @@ impl ApplyRun<'_> {
             Action::Typed(TypedAction::Put(element, _)) if element.kind == Kind::Set => None,
             Action::Typed(TypedAction::Put(element, _) | TypedAction::Remove(element)) => {
                 duet_typed::get(&rows, element)?.map(|item| item.stamp)
+            }
+            // Another client has removed the TTL that this one continues.
+            Action::Typed(TypedAction::Expire { key, renew: false, .. })
+                if seen.deadline_ms.is_some() && duet_typed::is_permanent(&rows, key, Hlc::from_millis(now_ms))? =>
+            {
+                return Ok(Judgement::Skip);
             }
             Action::Typed(TypedAction::Expire { key, after_ms, renew }) => {
                 let life = self.load(&row::life_key(key))?;

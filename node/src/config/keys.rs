@@ -456,8 +456,8 @@ pub(super) const KEYS: &[Key] = &[
         "disk.cache_bytes",
         number("bytes", 1 << 20, 1 << 40),
         Absent("1073741824"),
-        "Memory for recently used data; if not set, a quarter of `limits.memory_bytes`, or an eighth below \
-         1 GiB. Records take three quarters of it, and blocks of the store's tables the rest",
+        "Memory for recently used data; if not set, a quarter of `limits.memory_bytes`, an eighth below \
+         1 GiB, and 8 MiB at a site. Records take three quarters of it, and blocks of the store's tables the rest",
     ),
     key("log.format", Kind::Choice(&["text", "json"]), Default("text"), "Format of the log lines"),
     key("log.level", Kind::Directives, Default("info"), "Log level, or directives such as `info,duet_node=debug`"),

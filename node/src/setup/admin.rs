@@ -58,7 +58,7 @@ pub(super) fn set_up(config: &Resolved, places: &Places) -> Result<Option<String
     contexts.choose(&name)?;
 
     let program = if daemon::is_root() && std::env::var_os("SUDO_USER").is_some() { "sudo duet" } else { "duet" };
-    Ok(Some(format!("  context        {name}, in which `{program}` is {client}")))
+    Ok(Some(format!("  context        {name}, now chosen, in which `{program}` is {client}")))
 }
 
 /// Deletes the administrator of a node that this machine is not. In a clone, that key would outlive the removal of the machine.

@@ -145,6 +145,7 @@ pub struct Seen {
     /// The latest version of another writer. An equal value with a later one is not the value that the node has shown.
     pub version: Stamp,
     /// The end of the target, if it has a TTL. Before that time, a missing value was deleted, and has not expired.
+    /// A TTL that renews nothing has an end only if it continues one. A value that has lost its TTL then gets none.
     pub deadline_ms: Option<u64>,
 }
 

@@ -89,7 +89,9 @@ impl Serving {
 
     /// Reads the deferred writes on the disk. This must precede the first request, which could overtake them.
     pub(crate) fn load_outboxes(&self) -> Result<(), Error> {
-        self.outboxes.load(&**self.cluster.strong.store()).map_err(|error| error.at(self.cluster.config.me))
+        self.outboxes
+            .load(&**self.cluster.strong.store(), &self.cluster.clock)
+            .map_err(|error| error.at(self.cluster.config.me))
     }
 
     /// Returns the number of deferred writes that wait.

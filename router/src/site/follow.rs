@@ -3,13 +3,18 @@
 use std::{sync::Arc, time::Duration};
 
 use duet_proto::{
-    Admin, EpochId, Error, KeyRange, Mode, NodeId, Query, Request, Requester, Response, planted_bug,
+    Admin, DataRequest, EpochId, Error, KeyRange, Mode, NodeId, Op, Query, Request, Requester, Response, planted_bug,
     sites::{Fetch, Page, SiteAnswer, SiteRequest},
 };
 use duet_store::Batch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Following, compare::Comparison, rows, stage::Stage};
+use super::{
+    Following,
+    compare::Comparison,
+    rows,
+    stage::{self, Stage},
+};
 use crate::{
     cluster::{
         LATER, PLAN_TIMEOUT, SOON, administration,
@@ -25,7 +30,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// Follows the centre until the site has lost the namespace.
 pub(super) async fn run(site: &Following, copy: Arc<SiteCopy>) {
-    let follower = Follower { site, copy: &copy };
+    let mut follower = Follower { site, copy: &copy, has_read_log: false };
     let mut pause = SOON;
     loop {
         match Box::pin(follower.step()).await {
@@ -61,16 +66,21 @@ enum Step {
 struct Follower<'a> {
     site: &'a Following,
     copy: &'a SiteCopy,
+    has_read_log: bool,
 }
 
 impl Follower<'_> {
-    async fn step(&self) -> Result<Step, Error> {
-        let Follower { site, copy } = *self;
+    async fn step(&mut self) -> Result<Step, Error> {
+        let Follower { site, copy, .. } = *self;
         let cluster = &*site.serving.cluster;
         let granted = copy.known().granted.clone();
         let local = cluster.view().namespace(&copy.name).map(|entry| entry.record.clone());
         let id = local.map(|record| EpochId { namespace: record.id, epoch: record.epoch });
         if let Some(id) = id {
+            if !self.has_read_log {
+                self.read_log(id).await?;
+                self.has_read_log = true;
+            }
             Stage::resume(cluster, copy, id).await?;
         }
 
@@ -102,9 +112,22 @@ impl Follower<'_> {
         }
     }
 
+    /// Serves the last state in the local log. After a crash, the store gets that state only when the log is applied again.
+    async fn read_log(&self, id: EpochId) -> Result<(), Error> {
+        let Follower { site, copy, .. } = *self;
+        let cluster = &*site.serving.cluster;
+        planted_bug!(cluster, SitesForgetTheirLog, return Ok(()));
+        let read = DataRequest::new(copy.name.clone(), Op::Batch { actions: Vec::new() });
+        cluster.strong.call(id.namespace, id.epoch, read, Instant::now() + PLAN_TIMEOUT).await?;
+        stage::show_stored(&**cluster.strong.store(), copy, id.namespace)
+            .map_err(|error| error.at(cluster.config.me))?;
+        outbox::check_history(&site.serving, &copy.name);
+        Ok(())
+    }
+
     /// Installs the present state of some keys.
     async fn catch_up(&self, id: EpochId, ranges: Vec<KeyRange>) -> Result<(), Error> {
-        let Follower { site, copy } = *self;
+        let Follower { site, copy, .. } = *self;
         let cluster = &*site.serving.cluster;
         let fault = |error: duet_store::StoreError| error.at(cluster.config.me);
         let before = copy.known().held.clone();
@@ -140,9 +163,16 @@ impl Follower<'_> {
                 }
                 Err(error) => return Err(error),
             };
-            since = Some(cursor.clone());
+            let known = since.replace(cursor.clone());
 
             let Some(changes) = changes else {
+                if let Some(known) = known {
+                    let [node, earlier_node] = [cursor.local.node, known.local.node];
+                    tracing::info!(
+                        namespace = %copy.name, %node, %earlier_node,
+                        "the centre lacks the changes, so the site compares its copy"
+                    );
+                }
                 stage = Stage::new(cluster, copy, id).map_err(fault)?;
                 stage.keep_only(&ranges).map_err(fault)?;
                 comparison = Comparison::of(&ranges);
@@ -192,7 +222,7 @@ impl Follower<'_> {
 
     /// Drops the data at once. The namespace stays until the centre has told the fates of its waiting writes.
     async fn give_up(&self, id: EpochId) -> Result<(), Error> {
-        let Follower { site, copy } = *self;
+        let Follower { site, copy, .. } = *self;
         let cluster = &*site.serving.cluster;
         let held = copy.known().held.clone();
         if site.serving.deferred_writes(&copy.name) == 0 || held.is_none() {

@@ -63,16 +63,10 @@ impl Following {
         let mut new = Vec::new();
         for name in copies {
             let copy = cluster.copies.add(&name, uplink.clone(), cluster.config.me);
-            let held = match cluster.view().namespace(&name) {
-                Some(entry) if rows::loading(store, &name)?.is_none() => rows::held(store, entry.record.id)?,
-                _ => None,
-            };
-            let mut known = copy.known();
-            known.granted = grants.namespaces.iter().find(|(of, _)| *of == name).map(|(_, keys)| keys.clone());
-            known.position =
-                held.as_ref().map(|held| (held.cursor.era.epoch, held.cursor.log_index)).unwrap_or_default();
-            known.held = held.map(Arc::new);
-            drop(known);
+            copy.known().granted = grants.namespaces.iter().find(|(of, _)| *of == name).map(|(_, keys)| keys.clone());
+            if let Some(entry) = cluster.view().namespace(&name) {
+                stage::show_stored(store, &copy, entry.record.id)?;
+            }
             new.push(copy);
         }
         Ok(Some(Arc::new(Following {

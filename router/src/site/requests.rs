@@ -7,7 +7,7 @@
 //! | a write | the centre | the outbox, with an answer at once |
 //! | a write that may be deferred | the outbox | the same |
 
-use std::time::Duration;
+use std::{borrow::Cow, time::Duration};
 
 use duet_gate::ClientContext;
 use duet_proto::{
@@ -46,7 +46,8 @@ pub(crate) async fn call(
     match client {
         _ if !request.op.is_write() => call.read().await,
         _ if matches!(request.op, Op::Dismiss { .. }) => call.relay(None).await,
-        client => call.write(client).await,
+        // The state of a write is large, and each read would have to move it.
+        client => Box::pin(call.write(client)).await,
     }
 }
 
@@ -146,11 +147,15 @@ impl Call<'_> {
 
     async fn read_copy(&self) -> Result<Answer, Error> {
         let Call { serving, copy, deadline, .. } = *self;
-        let mut request = DataRequest { consistency: Consistency::Local, ..self.request.clone() };
-        let options = &mut request.options;
-        options.freshness = Freshness::Default;
+        let DataRequest { consistency, options, .. } = self.request;
         let is_held = options.holds_state || options.held_state.is_some();
-        options.with_deferred |= self.held.cursor.mode() == Mode::Eventual && !is_held;
+        let with_deferred = options.with_deferred || self.held.cursor.mode() == Mode::Eventual && !is_held;
+        let wanted = (Consistency::Local, Freshness::Default, with_deferred);
+        let mut request = Cow::Borrowed(self.request);
+        if (*consistency, options.freshness, options.with_deferred) != wanted {
+            let DataRequest { consistency, options, .. } = request.to_mut();
+            (*consistency, options.freshness, options.with_deferred) = wanted;
+        }
 
         let age = self.age();
         let whole = if request.op.watch().is_none() { Some(copy.whole().await?) } else { None };

@@ -8,12 +8,12 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use duet_engine_strong::machine::Command;
 use duet_proto::{
-    EpochId, Error, KeyRange, Record, Stamp, frame,
+    EpochId, Error, KeyRange, NamespaceId, Record, Stamp, frame,
     portion::Portion,
     row,
     sites::{Changes, Copied},
 };
-use duet_store::{Batch, Family, StoreError, layout};
+use duet_store::{Batch, Family, StoreError, View, layout};
 use duet_typed::{Stored, copy};
 use tokio::time::{Instant, sleep};
 
@@ -121,7 +121,7 @@ impl<'a> Stage<'a> {
             records.extend(self.description(&held));
             self.propose(records, version, false).await;
         }
-        self.show(held);
+        show(copy, held);
         Ok(())
     }
 
@@ -160,7 +160,7 @@ impl<'a> Stage<'a> {
         cluster.strong.feed(id.namespace).restart(duet_proto::WatchPosition::Revision { epoch: id.epoch, revision });
 
         cluster.committer.submit(self.without_rows()).await.map_err(fault)?;
-        self.show(held);
+        show(copy, held);
         Ok(())
     }
 
@@ -171,18 +171,13 @@ impl<'a> Stage<'a> {
             .map(|(key, value)| (key, Some(Record::value(Stamp::default(), value))))
     }
 
-    fn show(&self, held: Held) {
-        let mut known = self.copy.known();
-        known.position = (held.cursor.era.epoch, held.cursor.log_index);
-        known.held = Some(held.into());
-    }
-
     /// Installs records. An attempt that has failed may still take effect, so no other state may follow before this one.
     async fn propose(&self, records: Records, version: Stamp, is_part: bool) {
         let Stage { cluster, id, .. } = *self;
         loop {
             let records = records.clone();
-            let install = move |request| Command::Install { request, records, version, is_part };
+            let time_ms = cluster.clock.now_ms();
+            let install = move |request| Command::Install { request, records, version, is_part, time_ms };
             match cluster.strong.propose(id.namespace, id.epoch, install, Instant::now() + PLAN_TIMEOUT).await {
                 Ok(_) => return,
                 Err(error) => tracing::debug!(namespace = %self.copy.name, %error, "cannot install a page yet"),
@@ -244,6 +239,22 @@ impl<'a> Stage<'a> {
         batch.delete(Family::Node, rows::loading_key(&self.copy.name));
         batch
     }
+}
+
+/// Serves the state that the store has, unless that is only a part of one.
+pub(super) fn show_stored(store: &dyn View, copy: &SiteCopy, id: NamespaceId) -> Result<(), StoreError> {
+    if rows::loading(store, &copy.name)?.is_none()
+        && let Some(held) = rows::held(store, id)?
+    {
+        show(copy, held);
+    }
+    Ok(())
+}
+
+fn show(copy: &SiteCopy, held: Held) {
+    let mut known = copy.known();
+    known.position = (held.cursor.era.epoch, held.cursor.log_index);
+    known.held = Some(held.into());
 }
 
 fn record((place, entry): (Bytes, Option<Copied>)) -> (Bytes, Option<Record>) {

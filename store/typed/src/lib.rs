@@ -71,6 +71,6 @@ pub use list::{count, list};
 pub use once::reversals;
 pub use planted::Planted;
 pub use ranges::range_tombstone;
-pub use read::{check_plain, get, page, read};
+pub use read::{check_plain, get, is_permanent, page, read};
 pub use rows::{Fault, Observed, RowIter, Rows, Stored};
 pub use size::settle_tallies;

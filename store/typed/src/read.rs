@@ -145,6 +145,15 @@ pub(crate) fn kind_among(
     first_kind(rows, &row::rows_of_kinds(key, *first, *last), cut, most)
 }
 
+/// Returns whether a key has a typed value without a TTL.
+///
+/// # Errors
+/// If the rows cannot be read.
+pub fn is_permanent(rows: &dyn Rows, key: &[u8], time: Hlc) -> Result<bool, Fault> {
+    let life = life(rows, key)?.at(time);
+    Ok(life.deadline_ms.is_none() && kind_among(rows, key, &Kind::ALL, life.cut, Rules::NEWEST)?.is_some())
+}
+
 /// Returns whether the key of an element has another one.
 pub(crate) fn has_other_element(rows: &dyn Rows, element: &Element, cut: Hlc) -> Result<bool, Fault> {
     let all = row::rows_of_kinds(&element.key, Kind::Counter, Kind::Set);

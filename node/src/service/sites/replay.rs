@@ -73,11 +73,16 @@ impl SiteCall<'_> {
             }
             Handling::Checked { terms, otherwise } => {
                 let intent = Intent { otherwise: otherwise.clone(), ..sent.intent.clone() };
-                let conditions = terms.seen.iter().filter_map(|seen| seen.unchanged.clone()).collect();
-                let seen = Intent { conditions, ..Intent::default() };
+                // Each change may have a condition, so these do not fit into one batch.
+                let seen = terms.seen.chunks(limits::TXN_OPS / 2).map(|part| Intent {
+                    conditions: part.iter().filter_map(|seen| seen.unchanged.clone()).collect(),
+                    ..Intent::default()
+                });
                 let reads = intent.all_changes().any(Action::is_read);
-                match [intent, seen].iter().try_for_each(|part| part.check().and(self.permit(name, &part.to_op()))) {
-                    Ok(()) if !reads => {}
+                let has_surplus = terms.seen.len() > intent.all_changes().count();
+                let check = |part: Intent| part.check().and(self.permit(name, &part.to_op()));
+                match std::iter::once(intent).chain(seen).try_for_each(check) {
+                    Ok(()) if !reads && !has_surplus => {}
                     Err(Error::Denied(_)) => return refused(Refusal::Denied),
                     Err(error) if error.class() == Class::Retry => return Err(error),
                     _ => return refused(Refusal::Invalid),

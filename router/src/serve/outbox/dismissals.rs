@@ -1,9 +1,9 @@
 //! A site learns which of its refusals an operator has dismissed at the centre. Otherwise a second operator would run them again.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use duet_proto::{
-    Error, NodeId, Query, Request, Response,
+    Error, NodeId, Query, Request, Response, planted_bug,
     sites::{Dismissals, SiteAnswer, SiteRequest},
 };
 use duet_store::{Batch, StoreError};
@@ -29,26 +29,35 @@ impl Outbox {
         *asked = Some(Instant::now());
     }
 
-    async fn ask_for_dismissals(&self, cluster: &Cluster, copy: &SiteCopy) -> Result<(), Error> {
+    pub(super) async fn ask_for_dismissals(&self, cluster: &Cluster, copy: &SiteCopy) -> Result<(), Error> {
         let fault = |error: StoreError| error.at(cluster.config.me);
         let first = self.rows.entries(&**cluster.strong.store(), 0).and_then(|mut all| all.next().transpose());
-        let mut next = first.map_err(fault)?.map(|entry| entry.number);
-        while let Some(from) = next {
-            let asked = SiteRequest::Dismissals(Dismissals { namespace: copy.name.clone(), site: NodeId(0), from });
-            let dismissed = match copy.uplink.call(Request::Query(Query::Site(asked.into())), PATIENCE).await {
-                Ok(Response::Site(ref answer)) if let SiteAnswer::Dismissed(dismissed) = &**answer => {
-                    dismissed.clone()
-                }
-                Ok(Response::Error(error)) => return Err(error),
-                _ => return Err(copy.without_link()),
-            };
-            next = dismissed.last().and_then(|(last, _)| last.checked_add(1));
-            self.delete_refused(cluster, dismissed).await.map_err(fault)?;
-        }
-        Ok(())
+        let Some(first) = first.map_err(fault)? else { return Ok(()) };
+        self.delete_refused(cluster, dismissed(copy, first.number).await?).await.map_err(fault)
     }
 
-    async fn delete_refused(&self, cluster: &Cluster, dismissed: Vec<(u64, bool)>) -> Result<(), StoreError> {
+    /// Lists the writes that a client has run again, if the centre has lost their dismissals. It has then lost those runs, too.
+    pub(super) async fn undo_lost_dismissals(&self, cluster: &Cluster, copy: &SiteCopy) -> Result<(), Error> {
+        let fault = |error: StoreError| error.at(cluster.config.me);
+        let store = &**cluster.strong.store();
+        let first = self.rows.run_again(store, 0).and_then(|mut all| all.next().transpose());
+        let Some(first) = first.map_err(fault)? else { return Ok(()) };
+        planted_bug!(cluster, SitesForgetWritesRunAgain, return Ok(()));
+        let dismissed = dismissed(copy, first.number).await?;
+
+        let _turn = self.turn.lock().await;
+        let mut batch = Batch::new();
+        let mut totals = self.totals();
+        for entry in self.rows.run_again(store, first.number).map_err(fault)? {
+            let entry = entry.map_err(fault)?;
+            if !dismissed.contains_key(&entry.number) {
+                self.rows.undo_run_again(&mut batch, &entry, &mut totals);
+            }
+        }
+        self.write(cluster, batch, totals).map_err(fault)
+    }
+
+    async fn delete_refused(&self, cluster: &Cluster, dismissed: BTreeMap<u64, bool>) -> Result<(), StoreError> {
         let _turn = self.turn.lock().await;
         let mut batch = Batch::new();
         let mut totals = self.totals();
@@ -58,8 +67,29 @@ impl Outbox {
                 self.rows.delete(&mut batch, &entry, &mut totals);
                 let departure = Departure::new(&entry.intent, entry.deferred_ms, entry.namespace, has_run);
                 self.rows.note_departure(&mut batch, number, &departure);
+                if has_run {
+                    self.rows.keep_run_again(&mut batch, &entry, cluster.clock.latest_ms());
+                }
             }
         }
         if batch.is_empty() { Ok(()) } else { self.write(cluster, batch, totals) }
     }
+}
+
+/// Returns the dismissals from a number on, each with whether its write was run again.
+async fn dismissed(copy: &SiteCopy, from: u64) -> Result<BTreeMap<u64, bool>, Error> {
+    let mut all = BTreeMap::new();
+    let mut next = Some(from);
+    while let Some(from) = next {
+        let asked = SiteRequest::Dismissals(Dismissals { namespace: copy.name.clone(), site: NodeId(0), from });
+        match copy.uplink.call(Request::Query(Query::Site(asked.into())), PATIENCE).await {
+            Ok(Response::Site(ref answer)) if let SiteAnswer::Dismissed(dismissed) = &**answer => {
+                next = dismissed.last().and_then(|(last, _)| last.checked_add(1));
+                all.extend(dismissed.iter().copied());
+            }
+            Ok(Response::Error(error)) => return Err(error),
+            _ => return Err(copy.without_link()),
+        }
+    }
+    Ok(all)
 }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, Check, Comparison, Condition, Element, Error, Expect, Hlc, ItemScan, KeyRange, Kind, Lifetime, Meta,
-    Outcome, Resource, Rules, ScanLimit, Stamp, Test, TypedAction,
+    Action, Check, Comparison, Condition, Element, Error, Expect, Hlc, KeyRange, Kind, Lifetime, Meta, Outcome,
+    Resource, Rules, Stamp, Test, TypedAction,
     deferred::{Cause, Seen, Terms, cannot_defer},
     limits, number, planted_bug,
     readable::{count, quoted, size},
@@ -18,6 +18,7 @@ use super::{
     intake::Submission,
     lists::Overlaid,
     lives::LifeChanges,
+    now::Now,
     overlay::{self, Effect, Shown, Target},
     rows::Entry,
 };
@@ -45,6 +46,8 @@ struct Scene {
     version: Stamp,
     /// The keys with a waiting TTL whose last element the write removes.
     emptied: BTreeSet<Bytes>,
+    /// Whether the write is an eventual one of a site.
+    is_eventual: bool,
 }
 
 impl Draft<'_> {
@@ -99,7 +102,7 @@ impl Draft<'_> {
             epoch: id.epoch,
             user: user.clone(),
             deferred_ms: cluster.clock.latest_ms(),
-            is_time_confirmed: cluster.clock.standing() == Standing::Confirmed,
+            is_time_confirmed: cluster.clock.standing() == Standing::Confirmed || self.write.only_keeps_ttls,
             attempt: request.attempt,
             owner: request.options.key_owner,
             unchanged: Vec::new(),
@@ -109,9 +112,12 @@ impl Draft<'_> {
             terms: None,
             cause: Cause::default(),
             certificate: None,
+            running_ms: cluster.clock.running_ms(),
+            is_skipped: false,
         };
+        planted_bug!(cluster, TtlsCountByLaggingTime, entry.is_time_confirmed = true);
 
-        let mut seen = Vec::from_iter(intent.all_changes().map(|change| seen(change, scene)));
+        let mut seen = Vec::from_iter(intent.all_changes().map(|change| seen(change, scene, entry.time())));
         planted_bug!(cluster, ValuesAreIdentities, seen.iter_mut().for_each(|seen| seen.version = overlay::WAITING));
         planted_bug!(
             cluster,
@@ -167,7 +173,7 @@ impl Draft<'_> {
             }
         }
         let emptied = self.emptied(&targets)?;
-        Ok(Scene { targets, version, emptied })
+        Ok(Scene { targets, version, emptied, is_eventual: self.write.is_eventual })
     }
 
     fn emptied(&self, targets: &BTreeMap<Target, Shown>) -> Result<BTreeSet<Bytes>, Error> {
@@ -184,10 +190,7 @@ impl Draft<'_> {
         let mut emptied = BTreeSet::new();
         for (key, elements) in removed {
             let rows = Overlaid::open(cluster, self.outbox, &**cluster.strong.store(), self.write.id)?;
-            let limit = ScanLimit { entries: elements.len() as u32, ..ScanLimit::default() };
-            let scan = ItemScan { limit, ..ItemScan::new(KeyRange::key(key.clone())) };
-            let page = duet_typed::page(&rows, &scan).map_err(|fault| overlay::error_of(cluster, fault))?;
-            if page.next.is_none() && page.items.iter().all(|item| elements.contains(&item.element)) {
+            if rows.is_empty_without(key, &elements).map_err(|fault| overlay::error_of(cluster, fault))? {
                 emptied.insert(key.clone());
             }
         }
@@ -280,7 +283,7 @@ fn check_sums(changes: &[Action], scene: &Scene) -> Result<(), Error> {
 }
 
 /// Returns what a change may replace. Without a scene, it may replace only the values of this outbox.
-fn seen(change: &Action, scene: &Scene) -> Seen {
+fn seen(change: &Action, scene: &Scene, now: Now) -> Seen {
     let target = Target::of_change(change).into_iter().next();
     let Some((target, shown)) = target.and_then(|target| scene.targets.get_key_value(&target)) else {
         return Seen::default();
@@ -293,7 +296,14 @@ fn seen(change: &Action, scene: &Scene) -> Seen {
         } else {
             scene.version
         },
-        deadline_ms: shown.deadline_ms.filter(|_| !matches!(target, Target::Element(_))),
+        deadline_ms: match change {
+            Action::Typed(TypedAction::Expire { renew: false, .. }) => shown
+                .life
+                .end_ms
+                .or(shown.deadline_ms)
+                .filter(|end_ms| scene.is_eventual && !now.is_past(Some(*end_ms))),
+            _ => shown.deadline_ms.filter(|_| !matches!(target, Target::Element(_))),
+        },
     }
 }
 
@@ -324,7 +334,7 @@ fn unchanged(change: &Action, target: Target, Shown { value, stamp, effect, .. }
 /// Returns the effects of some changes of an entry on their targets.
 fn effects(entry: &Entry, changes: &[Action], scene: &Scene) -> Vec<(Target, Effect)> {
     let shown = &scene.targets;
-    let end_after = |ms: u64| if entry.is_time_confirmed { entry.deferred_ms.saturating_add(ms) } else { u64::MAX };
+    let end_after = |ms| entry.end_after(ms);
     let mut effects = BTreeMap::new();
     let mut lives = BTreeMap::new();
     for change in changes {
@@ -336,7 +346,9 @@ fn effects(entry: &Entry, changes: &[Action], scene: &Scene) -> Vec<(Target, Eff
         for target in targets {
             let Shown { effect: earlier, life, .. } = &shown[&target];
             if let Target::Life(key) = &target {
-                let new = || LifeChanges::new(&shown[&target], entry.number, scene.emptied.contains(key));
+                let new = || {
+                    LifeChanges::new(&shown[&target], entry.number, scene.emptied.contains(key), scene.is_eventual)
+                };
                 lives.entry(key.clone()).or_insert_with(new).apply(change, end_after);
                 continue;
             }

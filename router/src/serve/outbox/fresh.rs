@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     draft::Draft,
-    intake::{Decision, Queued, Submission, Turn},
+    intake::{Decision, Queued, Submission, Turn, unknown},
     is_cut_off, knows_terms, mark_id,
     replay::{REPLAYED, REPLAYED_BYTES},
     rows::Entry,
@@ -103,12 +103,11 @@ pub(super) async fn run(turn: &mut Turn<'_>, writes: &mut VecDeque<Queued>) -> V
                 if std::mem::replace(&mut turn.numbers.mark, mark) == mark && results.is_empty() || mark < kept {
                     break;
                 }
-                if let Err(error) = keep(turn, entries, &results) {
-                    tracing::error!(%error, "cannot keep the decided writes");
-                }
                 use_numbers(turn, results.len());
+                let kept = keep(turn, entries, &results).await.map_err(unknown);
                 for result in results {
-                    reply(writes, result.map(|outcome| Decision::Ran(Answer { outcome, meta: meta.clone() }.into())));
+                    let ran = |outcome| Decision::Ran(Answer { outcome, meta: meta.clone() }.into());
+                    reply(writes, result.and_then(|outcome| kept.clone().map(|()| ran(outcome))));
                 }
             }
             // Another life of this process has used these numbers, so nothing has run.
@@ -138,8 +137,8 @@ pub(super) async fn run(turn: &mut Turn<'_>, writes: &mut VecDeque<Queued>) -> V
     Vec::new()
 }
 
-/// Keeps the writes of a site that the centre has run.
-fn keep(turn: &Turn<'_>, entries: Vec<Entry>, results: &[Result<Outcome, Error>]) -> Result<(), StoreError> {
+/// Keeps the writes of a site that the centre has run. After a recovery of the centre, these rows may be their only copies.
+async fn keep(turn: &Turn<'_>, entries: Vec<Entry>, results: &[Result<Outcome, Error>]) -> Result<(), StoreError> {
     let cluster = &*turn.serving.cluster;
     let mut batch = Batch::new();
     for (mut entry, result) in entries.into_iter().zip(results) {
@@ -154,7 +153,8 @@ fn keep(turn: &Turn<'_>, entries: Vec<Entry>, results: &[Result<Outcome, Error>]
     }
     if !batch.is_empty() {
         cluster.strong.store().write(batch)?;
-        drop(turn.outbox.sync(cluster));
+        planted_bug!(cluster, SitesAnswerBeforeKeeping, return Ok(()));
+        turn.outbox.sync(cluster).await?;
     }
     Ok(())
 }

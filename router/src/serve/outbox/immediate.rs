@@ -1,15 +1,15 @@
 //! The eventual writes of a site. It answers them by what it shows, and its outbox brings their changes to the centre.
 //!
 //! An outbox has only changes of single keys and elements. So the delete of a range or of a whole value becomes deletes of
-//! those that the site shows, and a new TTL becomes a put.
+//! those that the site shows, and a new TTL becomes a put. An addition to a value with a TTL gets a window with the same end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Attributes, BatchResult, Body, Condition, DataRequest, Element, Entry, Error, Expect,
-    Expiry, ItemScan, KeyRange, Lifetime, Mode, Op, Outcome, Record, Resource, ScanLimit, Stamp, Test, TypedAction,
-    deferred::Intent, limits, number, parts, readable::quoted,
+    Action, ActionResult, Attributes, BatchResult, Body, Condition, DataRequest, Element, Error, Expect, Expiry,
+    ItemScan, KeyRange, Lifetime, Mode, Op, Outcome, Record, Resource, ScanLimit, Stamp, Test, TypedAction,
+    deferred::Intent, limits, number, parts, readable::quoted, row,
 };
 use duet_typed::{Fault, Rows};
 
@@ -18,8 +18,15 @@ use super::{lists::Overlaid, overlay::WAITING};
 /// The keys and elements that one request deletes. Each also needs a condition within the limits of a transaction.
 const DELETED: usize = limits::TXN_OPS / 4;
 
-/// Returns the changes of a write, and its answer.
-pub(super) fn run(rows: &Overlaid<'_>, request: &DataRequest, now_ms: u64) -> Result<(Intent, Outcome), Fault> {
+/// The changes of a write, and its answer.
+pub(super) struct Ran {
+    pub(super) intent: Intent,
+    pub(super) outcome: Outcome,
+    /// Whether the changes have TTLs, and all of these belong to puts that keep an end which the centre has given.
+    pub(super) only_keeps_ttls: bool,
+}
+
+pub(super) fn run(rows: &Overlaid<'_>, request: &DataRequest, now_ms: u64) -> Result<Ran, Fault> {
     let op = &request.op;
     // This is how the HTTP API keeps a TTL in what it takes for a strong namespace.
     let keeps_ttl =
@@ -34,12 +41,20 @@ pub(super) fn run(rows: &Overlaid<'_>, request: &DataRequest, now_ms: u64) -> Re
         elements: BTreeMap::new(),
         additions: BTreeMap::new(),
         changes: Vec::new(),
+        kept_ttls: 0,
     };
     let results = run.actions(op.as_batch().to_vec())?;
     if let (Op::CompareAndSet { mutation, .. }, [ActionResult::If { held: false }]) = (op, &results[..]) {
         return Err(Error::CompareFailed { found: run.value(&mutation.key)?.map(|record| record.stamp) }.into());
     }
 
+    run.continue_ttls()?;
+    if run.changes.len() > limits::TXN_OPS {
+        let size = run.changes.len() as u64;
+        return Err(Error::TooLarge { what: Resource::TransactionOps, size, limit: limits::TXN_OPS as u64 }.into());
+    }
+    let ttls = run.changes.iter_mut().filter_map(Action::ttl_ms_mut).count();
+    let only_keeps_ttls = ttls > 0 && ttls == run.kept_ttls && !rows.ends.has_provisional.get();
     let intent = match run.changes.is_empty() {
         true => Intent::default(),
         false => Intent::of(&Op::Batch { actions: run.changes })?,
@@ -47,7 +62,8 @@ pub(super) fn run(rows: &Overlaid<'_>, request: &DataRequest, now_ms: u64) -> Re
     // The centre gives the version.
     let stamp = Stamp::default();
     let batch = BatchResult { stamp, revision: 0, compacted: 0, results };
-    Ok((intent, if matches!(op, Op::Batch { .. }) { Outcome::Batch(batch) } else { Outcome::Written(stamp) }))
+    let outcome = if matches!(op, Op::Batch { .. }) { Outcome::Batch(batch) } else { Outcome::Written(stamp) };
+    Ok(Ran { intent, outcome, only_keeps_ttls })
 }
 
 struct Run<'a> {
@@ -59,6 +75,8 @@ struct Run<'a> {
     /// The amounts of their additions with an id.
     additions: BTreeMap<(Element, Bytes), i64>,
     changes: Vec<Action>,
+    /// The number of puts among these that keep a shown end.
+    kept_ttls: usize,
 }
 
 impl Run<'_> {
@@ -110,6 +128,7 @@ impl Run<'_> {
             }
             Action::Update { key, value: Some(value), lifetime: None } => {
                 let left_ms = self.end_of(key)?.map(|end_ms| end_ms.saturating_sub(self.now_ms).max(1));
+                self.kept_ttls += usize::from(left_ms.is_some());
                 self.put(key, value.clone(), left_ms.map_or(Lifetime::Unlimited, Lifetime::Millis))
             }
             Action::Delete { range, limit } => self.delete(range, *limit, true),
@@ -135,9 +154,8 @@ impl Run<'_> {
         {
             return Err(Error::wrong_type(key, Some(element.kind)).into());
         }
-        let expiry = if let Lifetime::Millis(ms) = lifetime { Some(Expiry::At(self.now_ms + ms)) } else { None };
-        let body = Body::new(value.clone(), Attributes { expiry, revisions: None });
-        self.plain.insert(key.clone(), Some(Record { stamp: Stamp::default(), body }));
+        let end_ms = if let Lifetime::Millis(ms) = lifetime { Some(self.now_ms + ms) } else { None };
+        self.plain.insert(key.clone(), Some(waiting_record(value.clone(), end_ms)));
         self.changes.push(Action::Put { key: key.clone(), value, lifetime });
         Ok(ActionResult::Put)
     }
@@ -200,14 +218,14 @@ impl Run<'_> {
             TypedAction::AddOnce { element, amount, id, .. } if let Some(first) = self.addition(element, id)? => {
                 duet_typed::check_retry(id, first, *amount)?;
                 let sum = self.value_of(element)?;
-                (element, sum.clone(), found(element, sum.or(Some("0".into()))))
+                (element, sum.clone(), self.found(element, sum.or(Some("0".into())))?)
             }
             TypedAction::Add(element, amount) | TypedAction::AddOnce { element, amount, .. } => {
                 let sum = self.value_of(element)?.map_or(Some(0), |value| number(&value));
                 let why = || format!("{} has no number to which {amount} can be added", quoted(key));
                 let sum = sum.ok_or_else(|| Error::InvalidRequest { why: why() })?.saturating_add((*amount).into());
                 let sum = Bytes::from(sum.to_string());
-                (element, Some(sum.clone()), found(element, Some(sum)))
+                (element, Some(sum.clone()), self.found(element, Some(sum))?)
             }
             _ => return Err(unsupported("a batch that writes can neither list nor restore elements")),
         };
@@ -219,6 +237,48 @@ impl Run<'_> {
         Ok(result)
     }
 
+    /// Lets the additions to a typed value end with it. If they reach the centre after that end, they would begin a new value
+    /// without a TTL.
+    fn continue_ttls(&mut self) -> Result<(), Fault> {
+        let added = self.elements.iter().filter(|(_, value)| value.is_some());
+        let mut keys = BTreeSet::from_iter(added.map(|(element, _)| element.key.clone()));
+        for change in &self.changes {
+            if let Action::Typed(TypedAction::Expire { key, renew: true, .. }) = change {
+                keys.remove(key);
+            }
+        }
+
+        let mut left = BTreeMap::new();
+        for key in keys {
+            if let Some(end_ms) = self.kept_end(&key)? {
+                left.insert(key, end_ms - self.now_ms);
+            }
+        }
+
+        self.changes.retain(
+            |change| !matches!(change, Action::Typed(TypedAction::Expire { key, .. }) if left.contains_key(key)),
+        );
+        let window = |(key, ms)| Action::Typed(TypedAction::Expire { key, after_ms: Some(ms), renew: false });
+        self.changes.extend(left.into_iter().map(window));
+        Ok(())
+    }
+
+    /// Returns the shown end of a typed value, unless the write empties that value.
+    fn kept_end(&self, key: &Bytes) -> Result<Option<u64>, Fault> {
+        let life = self.rows.get(&row::life_key(key))?;
+        let end_ms = life.and_then(|life| life.deadline()).filter(|end_ms| *end_ms > self.now_ms);
+        Ok(if end_ms.is_some() && self.keeps_an_element(key)? { end_ms } else { None })
+    }
+
+    /// Returns whether the write leaves one of the shown elements of a value. The removal of the last one ends the TTL.
+    fn keeps_an_element(&self, key: &Bytes) -> Result<bool, Fault> {
+        let removed = BTreeSet::from_iter(self.changes.iter().filter_map(|change| match change {
+            Action::Typed(TypedAction::Remove(element)) if element.key == *key => Some(element),
+            _ => None,
+        }));
+        Ok(!self.rows.is_empty_without(key, &removed)?)
+    }
+
     /// Returns the amount of an earlier addition with an id.
     fn addition(&self, element: &Element, id: &Bytes) -> Result<Option<i64>, Fault> {
         let in_batch = self.additions.get(&(element.clone(), id.clone()));
@@ -227,7 +287,7 @@ impl Run<'_> {
 
     fn element(&self, element: &Element) -> Result<ActionResult, Fault> {
         if let Some(value) = self.elements.get(element) {
-            return Ok(found(element, value.clone()));
+            return self.found(element, value.clone());
         }
         let mut result = duet_typed::read(self.rows, &TypedAction::Get(element.clone()))?;
         if let ActionResult::Read { entries, .. } = &mut result {
@@ -240,11 +300,27 @@ impl Run<'_> {
         let shown = || duet_typed::get(self.rows, element).map(|item| item.map(|item| item.value));
         self.elements.get(element).cloned().map_or_else(shown, Ok)
     }
+
+    /// Returns the result for an element that the write has changed, with the end of its value after the changes so far.
+    fn found(&self, element: &Element, value: Option<Bytes>) -> Result<ActionResult, Fault> {
+        let mut end_ms = self.kept_end(&element.key)?;
+        for change in &self.changes {
+            if let Action::Typed(TypedAction::Expire { key, after_ms, renew }) = change
+                && *key == element.key
+                && (*renew || end_ms.is_none())
+            {
+                end_ms = after_ms.map(|ms| self.now_ms + ms);
+            }
+        }
+
+        let found = value.map(|value| (element.name.clone(), waiting_record(value, end_ms)));
+        Ok(ActionResult::read(found.into_iter().collect(), false, false))
+    }
 }
 
-fn found(element: &Element, value: Option<Bytes>) -> ActionResult {
-    let entry = value.map(|value| Entry { key: element.name.clone(), stamp: Stamp::default(), value });
-    ActionResult::Read { entries: entry.into_iter().collect(), attributes: Vec::new(), more: false, total: None }
+fn waiting_record(value: Bytes, end_ms: Option<u64>) -> Record {
+    let attributes = Attributes { expiry: end_ms.map(Expiry::At), revisions: None };
+    Record { stamp: Stamp::default(), body: Body::new(value, attributes) }
 }
 
 /// A value that a waiting write has changed has no version yet.

@@ -11,7 +11,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use bytes::Bytes;
 use duet_gate::ClientContext;
 use duet_proto::{
-    Answer, Class, DataRequest, EpochId, Error, Level, Meta, Outcome, Who,
+    Action, Answer, Class, DataRequest, EpochId, Error, Level, Meta, Outcome, TypedAction, Who,
     deferred::{Defer, Intent, Ticket},
     planted_bug,
 };
@@ -38,7 +38,6 @@ pub(super) struct Queued {
 }
 
 /// A write that may be deferred.
-#[derive(Clone)]
 pub(super) struct Submission {
     pub(super) id: EpochId,
     pub(super) user: Who,
@@ -48,6 +47,8 @@ pub(super) struct Submission {
     pub(super) intent: Intent,
     /// Whether it is an eventual write of a site. It then gets its intent and its answer in its turn.
     pub(super) is_eventual: bool,
+    /// Whether all its TTLs keep ends that the cluster has given. They are then right also if the node's time is not.
+    pub(super) only_keeps_ttls: bool,
     /// The end of the wait for a result.
     pub(super) until: Instant,
     pub(super) deadline: Instant,
@@ -109,6 +110,7 @@ pub(crate) async fn write(
         request: request.clone(),
         intent: intent.clone(),
         is_eventual: false,
+        only_keeps_ttls: false,
         until,
         deadline,
     };
@@ -140,6 +142,7 @@ pub(crate) async fn acknowledge(
         request: request.clone(),
         intent: Intent::default(),
         is_eventual: true,
+        only_keeps_ttls: false,
         until: Instant::now(),
         deadline,
     };
@@ -311,8 +314,16 @@ impl Turn<'_> {
         let whole = OptionFuture::from(copy.as_ref().map(|copy| copy.whole())).await.transpose()?;
         let now_ms = cluster.clock.latest_ms();
         let ran = immediate::run(&Overlaid::open(cluster, outbox, store, write.id)?, &write.request, now_ms);
-        let (intent, outcome) = ran.map_err(|fault| error_of(cluster, fault))?;
+        let immediate::Ran { mut intent, outcome, only_keeps_ttls } =
+            ran.map_err(|fault| error_of(cluster, fault))?;
         drop(whole);
+        planted_bug!(
+            cluster,
+            SiteAdditionsOutliveTtls,
+            intent
+                .changes
+                .retain(|change| !matches!(change, Action::Typed(TypedAction::Expire { renew: false, .. })))
+        );
         let outcome = Box::new(outcome);
         if intent.changes.is_empty() {
             return Ok(Decision::Acknowledged(outcome));
@@ -322,7 +333,7 @@ impl Turn<'_> {
         if let Some(id) = attempt {
             outbox.rows.note_attempt(&mut batch, &id, now_ms, &Attempt::Answered(outcome.clone()));
         }
-        Ok(match self.store(&Submission { intent, ..write }, None, batch).await? {
+        Ok(match self.store(&Submission { intent, only_keeps_ttls, ..write }, None, batch).await? {
             Decision::Stored(_) => Decision::Acknowledged(outcome),
             other => other,
         })
@@ -381,6 +392,6 @@ impl Turn<'_> {
     }
 }
 
-fn unknown(error: StoreError) -> Error {
+pub(super) fn unknown(error: StoreError) -> Error {
     Error::OutcomeUnknown { why: format!("the outbox cannot be written: {error}") }
 }

@@ -2,16 +2,17 @@
 //!
 //! The effects are sorted by their targets, like the rows. So the time for a page does not depend on the size of the outbox.
 
-use std::{cell::RefCell, iter, sync::Arc};
+use std::{cell::RefCell, collections::BTreeSet, iter, sync::Arc};
 
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, Answer, Attributes, BatchResult, Body, Cursor, DataRequest, Element, Entry, EpochId, Error,
-    Expiry, KeyRange, KeyScan, Listed, Meta, Mode, NamespaceId, Op, Outcome, Record, Resource, ScanLimit, Stamp,
+    Expiry, ItemScan, KeyRange, KeyScan, Listed, Meta, Mode, NamespaceId, Op, Outcome, Record, Resource, ScanLimit,
+    Stamp,
     deferred::Mark,
     limits, next_key,
     portion::PAGE_BYTES,
-    row::{self, Part, Slot, Writer},
+    row::{self, Life, Part, Slot, Writer},
 };
 use duet_store::View;
 use duet_typed::{Fault, RowIter, Rows, Stored};
@@ -22,7 +23,7 @@ use super::{
     Outbox,
     lives::WaitingLife,
     mark_id,
-    overlay::{WAITING, error_of, local_read, value_after},
+    overlay::{ShownEnds, WAITING, error_of, local_read, value_after},
 };
 use crate::{
     cluster::{Cluster, engines},
@@ -38,17 +39,20 @@ pub(super) async fn answer(
     deadline: Instant,
 ) -> Result<Answer, Error> {
     let cluster = &*serving.cluster;
-    let meta = catch_up_store(serving, namespace, request, deadline).await?;
+    let mut meta = catch_up_store(serving, namespace, request, deadline).await?;
 
     let id = EpochId { namespace, epoch: meta.epoch };
     let store = cluster.strong.store().snapshot();
     let mark = Overlaid::open(cluster, outbox, &*store, id)?.mark;
-    let now_ms = cluster.clock.passed_ms();
+    let ends = ShownEnds::new(cluster);
     let outbox = outbox.clone();
     let op = request.op.clone();
-    let listed =
-        engines::off_thread(cluster, move |_| Ok(list(&Overlaid::at(&outbox, &*store, id, mark, now_ms), &op)));
-    let outcome = listed.await?.map_err(|fault| error_of(cluster, fault))?;
+    let listed = engines::off_thread(cluster, move |_| {
+        let rows = Overlaid::at(&outbox, &*store, id, mark, ends);
+        Ok(list(&rows, &op).map(|outcome| (outcome, rows.ends.has_provisional.get())))
+    });
+    let (outcome, has_provisional) = listed.await?.map_err(|fault| error_of(cluster, fault))?;
+    meta.has_provisional |= has_provisional;
     Ok(Answer { outcome, meta })
 }
 
@@ -131,7 +135,7 @@ pub(super) struct Overlaid<'a> {
     outbox: &'a Outbox,
     store: &'a dyn View,
     replica: Stored<'a>,
-    now_ms: Option<u64>,
+    pub(super) ends: ShownEnds,
     id: EpochId,
     mark: u64,
     /// The typed value that was looked at last. Its rows follow each other.
@@ -148,7 +152,7 @@ impl<'a> Overlaid<'a> {
         let key = Mark::key(mark_id(cluster, id.namespace, outbox.has_terms(cluster)), cluster.config.me);
         let mark = Stored::new(store, id.namespace).get(&key).map_err(|fault| error_of(cluster, fault))?;
         let mark = Mark::of(mark.as_ref().and_then(Record::live))?.number;
-        Ok(Overlaid::at(outbox, store, id, mark, cluster.clock.passed_ms()))
+        Ok(Overlaid::at(outbox, store, id, mark, ShownEnds::new(cluster)))
     }
 
     /// Returns the first plain values of a range, and whether it has more. With a limit of 0, it must not have more.
@@ -174,27 +178,37 @@ impl<'a> Overlaid<'a> {
         Ok((found, false))
     }
 
+    /// Returns whether a typed value has no element beside some that a write removes. Its TTL then ends.
+    pub(super) fn is_empty_without(&self, key: &Bytes, removed: &BTreeSet<&Element>) -> Result<bool, Fault> {
+        let limit = ScanLimit { entries: removed.len().max(1) as u32, ..ScanLimit::default() };
+        let page = duet_typed::page(self, &ItemScan { limit, ..ItemScan::new(KeyRange::key(key.clone())) })?;
+        Ok(page.next.is_none() && page.items.iter().all(|item| removed.contains(&item.element)))
+    }
+
     /// Returns the amount of the site's own addition with an id.
     pub(super) fn addition(&self, element: &Element, id: &Bytes, now_ms: u64) -> Result<Option<i64>, Fault> {
         Ok(self.outbox.rows.addition(self.store, element, id, now_ms)?)
     }
 
-    fn at(outbox: &'a Outbox, store: &'a dyn View, id: EpochId, mark: u64, now_ms: Option<u64>) -> Self {
+    fn at(outbox: &'a Outbox, store: &'a dyn View, id: EpochId, mark: u64, ends: ShownEnds) -> Self {
         Overlaid {
             outbox,
             store,
-            replica: Stored::new(store, id.namespace).at(now_ms.unwrap_or(0)),
-            now_ms,
+            replica: Stored::new(store, id.namespace).at(ends.now.beside(0).unwrap_or(0)),
+            ends,
             id,
             mark,
             last_life: RefCell::default(),
         }
     }
 
-    /// Returns the row that the waiting writes give a key or an element, if they change it.
+    /// Returns the row that the waiting writes give a key, an element or a TTL, if they change it.
     pub(super) fn waiting(&self, target: &Bytes) -> Result<Option<(Bytes, Record)>, Fault> {
+        if row::is_life(target) {
+            return Ok(self.waiting_life(target)?.map(|record| (target.clone(), record)));
+        }
         let element = row::is_reserved(target).then(|| row::element_of(target));
-        // Receipts and TTLs are in no list.
+        // Receipts are in no list.
         if element == Some(None) {
             return Ok(None);
         }
@@ -210,9 +224,9 @@ impl<'a> Overlaid<'a> {
         };
         let value = match &element {
             Some(element) if self.life(&element.key)?.hides(Some(&effects[1])) => None,
-            _ => value_after(&effects, self.mark, self.now_ms, replica)?,
+            _ => value_after(&effects, self.mark, self.ends.now, replica)?,
         };
-        let ends_ms = effects[1].ends_ms.filter(|end_ms| *end_ms < u64::MAX && element.is_none());
+        let ends_ms = self.ends.of(effects[1].ends_ms.filter(|_| element.is_none() && value.is_some()));
         let part = Part { writer: Writer::default(), slot: Slot::Value };
         let key = element.map_or_else(|| target.clone(), |element| row::part_key(&element, part));
         let attributes = Attributes { expiry: ends_ms.map(Expiry::At), revisions: None };
@@ -220,11 +234,22 @@ impl<'a> Overlaid<'a> {
         Ok(Some((key, value.map_or(Record::tombstone(WAITING), record))))
     }
 
+    fn waiting_life(&self, life_key: &Bytes) -> Result<Option<Record>, Fault> {
+        let waiting = self.life(&row::owner(life_key))?;
+        if waiting == WaitingLife::default() {
+            return Ok(None);
+        }
+        // The elements that have ended in the replica must stay hidden.
+        let cut = Life::of(self.replica.get(life_key)?.as_ref().map(|record| &record.body)).cut;
+        let life = Life { cut, deadline_ms: self.ends.of(waiting.end_ms), ..Life::default() };
+        Ok(Some(Record { stamp: WAITING, body: life.body() }))
+    }
+
     fn life(&self, key: &[u8]) -> Result<WaitingLife, Fault> {
         if let Some((_, life)) = self.last_life.borrow().as_ref().filter(|(last, _)| last == key) {
             return Ok(*life);
         }
-        let life = WaitingLife::read((&self.outbox.rows, self.store, self.id), key, self.mark, self.now_ms)?;
+        let life = WaitingLife::read((&self.outbox.rows, self.store, self.id), key, self.mark, self.ends.now)?;
         self.last_life.replace(Some((Bytes::copy_from_slice(key), life)));
         Ok(life)
     }
@@ -233,7 +258,7 @@ impl<'a> Overlaid<'a> {
     fn keeps(&self, key: &Bytes) -> Result<bool, Fault> {
         let element = row::split_part(key).filter(|_| row::is_reserved(key)).map(|(element, _)| element);
         if row::is_life(key) {
-            return Ok(true);
+            return Ok(self.life(&row::owner(key))? == WaitingLife::default());
         }
         if element.is_some() && self.life(&row::owner(key))?.hides(None) {
             return Ok(false);

@@ -8,17 +8,18 @@
 //!   shown      x                  x y       nothing               z        begun by 7
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use duet_proto::{Action, EpochId, Kind, TypedAction, frame, next_key, row};
+use duet_proto::{Action, Element, EpochId, Kind, TypedAction, frame, next_key, row};
 use duet_store::{StoreError, View};
 use duet_typed::{Fault, Rows as _, Stored};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    overlay::{Effect, Shown, Target, has_ended},
-    rows::Rows,
+    now::Now,
+    overlay::{Effect, Shown, Target},
+    rows::{Entry, Rows},
 };
 
 /// Stands for the entry that has not arrived yet, while a value has ended.
@@ -46,7 +47,7 @@ impl WaitingLife {
         (rows, store, id): (&Rows, &dyn View, EpochId),
         key: &[u8],
         mark: u64,
-        now_ms: Option<u64>,
+        now: Now,
     ) -> Result<WaitingLife, StoreError> {
         let effects = rows.effects(store, id, &row::life_key(key), mark)?;
         let mut life = effects.map(|[_, last]| WaitingLife::of(&last)).unwrap_or_default();
@@ -54,7 +55,7 @@ impl WaitingLife {
             life = WaitingLife { begun_by: life.begun_by, ..WaitingLife::default() };
         }
         Ok(match life {
-            _ if has_ended(life.end_ms, now_ms) => WaitingLife { begun_by: NEXT_ENTRY, ..WaitingLife::default() },
+            _ if now.is_past(life.end_ms) => WaitingLife { begun_by: NEXT_ENTRY, ..WaitingLife::default() },
             // The replica has the new value.
             _ if life.begun_by <= mark => WaitingLife { begun_by: 0, ..life },
             _ => life,
@@ -77,7 +78,7 @@ pub(super) struct LifeChanges {
     life: WaitingLife,
     /// The number of the entry.
     number: u64,
-    /// Whether the value had a TTL before the entry.
+    /// Whether the value had a TTL before the entry, which a window leaves alone.
     had_ttl: bool,
     /// Whether the entry removes its last element.
     is_emptied: bool,
@@ -86,11 +87,12 @@ pub(super) struct LifeChanges {
 }
 
 impl LifeChanges {
-    pub(super) fn new(shown: &Shown, number: u64, is_emptied: bool) -> LifeChanges {
+    /// The window of an eventual write [continues](super::immediate) the TTL of the copy, and takes its place.
+    pub(super) fn new(shown: &Shown, number: u64, is_emptied: bool, is_eventual: bool) -> LifeChanges {
         LifeChanges {
             life: shown.life.continued_by(number),
             number,
-            had_ttl: shown.deadline_ms.is_some(),
+            had_ttl: shown.deadline_ms.is_some() && (!is_eventual || shown.life.end_ms.is_some()),
             is_emptied,
             earlier: shown.effect.clone().unwrap_or_default(),
             effect: None,
@@ -133,6 +135,82 @@ impl LifeChanges {
         let mut effect = self.effect?;
         effect.value = Some(frame::encode(&self.life));
         Some(effect)
+    }
+}
+
+/// The TTLs of typed values after each write that a site runs a second time. Such writes have no effects any more.
+#[derive(Default)]
+pub(super) struct KeptLives(BTreeMap<Bytes, KeptValue>);
+
+#[derive(Default)]
+struct KeptValue {
+    /// Its TTL after each entry, by their numbers.
+    lives: BTreeMap<u64, WaitingLife>,
+    /// The elements that these entries have left.
+    elements: BTreeSet<Element>,
+}
+
+impl KeptLives {
+    /// Follows some entries in their order. Of those up to a mark, it keeps only the values that go on.
+    pub(super) fn above(
+        mark: u64,
+        entries: impl Iterator<Item = Result<Entry, StoreError>>,
+    ) -> Result<KeptLives, StoreError> {
+        let mut values = BTreeMap::<Bytes, KeptValue>::new();
+        let mut room = 0;
+        for entry in entries {
+            let entry = entry?;
+            for change in entry.shown_changes() {
+                let Action::Typed(action) = change else { continue };
+                if let TypedAction::Expire { key, .. } = action {
+                    values.entry(key.clone()).or_default();
+                }
+                if let Some(value) = values.get_mut(action.key()) {
+                    value.apply(&entry, action);
+                    if entry.number <= mark {
+                        value.lives.retain(|number, _| *number == entry.number);
+                    }
+                }
+            }
+            if entry.number <= mark && values.len() > room {
+                let goes_on = |life: &WaitingLife| life.end_ms.is_some() && !entry.time().is_past(life.end_ms);
+                values.retain(|_, value| value.lives.values().any(goes_on));
+                room = 2 * values.len();
+            }
+        }
+        Ok(KeptLives(values))
+    }
+
+    /// Returns the TTL of a value after an entry, and after the last one.
+    pub(super) fn of(&self, key: &Bytes, number: u64) -> Option<[WaitingLife; 2]> {
+        let lives = &self.0.get(key)?.lives;
+        Some([*lives.get(&number)?, *lives.last_key_value()?.1])
+    }
+}
+
+impl KeptValue {
+    fn apply(&mut self, entry: &Entry, action: &TypedAction) {
+        let mut life = self.lives.last_key_value().map(|(_, life)| *life).unwrap_or_default();
+        if entry.time().is_past(life.end_ms) {
+            life = WaitingLife { begun_by: entry.number, ..WaitingLife::default() };
+            self.elements.clear();
+        }
+        match action {
+            TypedAction::Expire { after_ms, renew, .. } if *renew || life.end_ms.is_none() => {
+                life.end_ms = after_ms.map(|ms| entry.end_after(ms));
+                life.given_by = entry.number;
+            }
+            TypedAction::Add(element, _) | TypedAction::AddOnce { element, .. } | TypedAction::Put(element, _) => {
+                self.elements.insert(element.clone());
+            }
+            // The value may have further elements. In doubt, its TTL has ended with this one, so no later element is lost.
+            TypedAction::Remove(element) => {
+                self.elements.remove(element);
+                life.end_ms.take_if(|_| self.elements.is_empty());
+            }
+            _ => {}
+        }
+        self.lives.insert(entry.number, life);
     }
 }
 

@@ -20,6 +20,7 @@ mod immediate;
 mod intake;
 mod lists;
 mod lives;
+mod now;
 mod overlay;
 mod replay;
 mod rows;
@@ -130,13 +131,15 @@ struct Progress {
 
 impl Outboxes {
     /// Opens the outboxes on a disk.
-    pub(crate) fn load(&self, store: &dyn duet_store::View) -> Result<(), StoreError> {
+    pub(crate) fn load(&self, store: &dyn duet_store::View, clock: &duet_store::NodeClock) -> Result<(), StoreError> {
         for (name, mut totals) in rows::all_totals(store)? {
             let outbox = self.open(&name);
             // Fresh writes may have used all reserved numbers.
             totals.last = totals.last.max(outbox.rows.reserved(store)?);
             let first = outbox.rows.waiting(store, totals.first)?.next();
             let has_terms = first.is_some_and(|first| first.is_ok_and(|first| first.terms.is_some()));
+            // A TTL that had ended before the last write must not end that one, too.
+            clock.note_running(outbox.rows.last_running_ms(store)?);
             let history = outbox.rows.history(store)?;
             outbox.progress.send_replace(Progress {
                 totals,

@@ -8,7 +8,7 @@
 //!   sum        0 → 2    2 → 3    3 → 0    0 → −2      10 + (−2 − 3) = 5
 //! ```
 
-use std::convert::Infallible;
+use std::{cell::Cell, convert::Infallible};
 
 use bytes::Bytes;
 use duet_proto::{
@@ -23,7 +23,13 @@ use duet_typed::Fault;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Outbox, lists, lives::WaitingLife, mark_id, watches};
+use super::{
+    Outbox, lists,
+    lives::WaitingLife,
+    mark_id,
+    now::{Now, RUNNING_MS, UNKNOWN_MS},
+    watches,
+};
 use crate::{
     cluster::Cluster,
     serve::{Serving, dispatch},
@@ -113,7 +119,7 @@ pub(super) struct Effect {
     replaced_by: u64,
     /// The value after the entry, if one has replaced it.
     pub(super) value: Option<Bytes>,
-    /// The end of that value, if it has a TTL. It is the greatest time if the TTL counts from the replay.
+    /// The end of that value, if it has a TTL. It may be one of the [running time](super::now).
     pub(super) ends_ms: Option<u64>,
 }
 
@@ -145,18 +151,33 @@ impl Effect {
 pub(super) fn value_after<E>(
     [first, last]: &[Effect; 2],
     mark: u64,
-    now_ms: Option<u64>,
+    now: Now,
     replica: impl FnOnce() -> Result<Option<Bytes>, E>,
 ) -> Result<Option<Bytes>, E> {
     Ok(match last.replaced_by > mark {
-        true => last.value.clone().filter(|_| !has_ended(last.ends_ms, now_ms)),
+        true => last.value.clone().filter(|_| !now.is_past(last.ends_ms)),
         false => plus(replica()?, last.after.wrapping_sub(first.before)),
     })
 }
 
-/// Returns whether a TTL is over. Only the log ends values, so the replica of a node that is cut off still has them.
-pub(super) fn has_ended(deadline_ms: Option<u64>, now_ms: Option<u64>) -> bool {
-    deadline_ms.zip(now_ms).is_some_and(|(end, now)| end <= now)
+/// The ends of waiting TTLs, as readers see them.
+pub(super) struct ShownEnds {
+    pub(super) now: Now,
+    /// Whether one of them rests on this node's time, which may be behind that of the cluster.
+    pub(super) has_provisional: Cell<bool>,
+}
+
+impl ShownEnds {
+    pub(super) fn new(cluster: &Cluster) -> ShownEnds {
+        ShownEnds { now: Now::of(&cluster.clock), has_provisional: Cell::new(false) }
+    }
+
+    /// Returns an end, if it is known. Without it, an export or a write that keeps the TTL would make its value permanent.
+    pub(super) fn of(&self, end_ms: Option<u64>) -> Option<u64> {
+        let end_ms = end_ms.filter(|end_ms| *end_ms != UNKNOWN_MS)?;
+        self.has_provisional.update(|has| has || end_ms >= RUNNING_MS);
+        Some(self.now.in_cluster_time(end_ms))
+    }
 }
 
 pub(crate) fn error_of(cluster: &Cluster, fault: Fault) -> Error {
@@ -222,16 +243,16 @@ pub(super) async fn show(
     let mark = Mark::of(batch.results.pop().as_ref().and_then(first).map(|entry| &entry.value))?.number;
     let id = EpochId { namespace, epoch: answer.meta.epoch };
 
-    let now_ms = cluster.clock.passed_ms();
+    let now = Now::of(&cluster.clock);
     let mut shown = Vec::with_capacity(targets.len());
     for (target, result) in targets.iter().zip(&batch.results) {
         let stamp = first(result).map(|entry| entry.stamp);
         let deadline_ms = deadline_of(result);
-        let value = first(result).map(|entry| entry.value.clone()).filter(|_| !has_ended(deadline_ms, now_ms));
+        let value = first(result).map(|entry| entry.value.clone()).filter(|_| !now.is_past(deadline_ms));
         let effects = outbox.rows.effects(&*store, id, &target.bytes(), mark).map_err(|error| error.at(me))?;
         let life = match target {
             Target::Element(Element { key, .. }) | Target::Life(key) if outbox.totals().last > mark => {
-                WaitingLife::read((&outbox.rows, &*store, id), key, mark, now_ms).map_err(|error| error.at(me))?
+                WaitingLife::read((&outbox.rows, &*store, id), key, mark, now).map_err(|error| error.at(me))?
             }
             _ => WaitingLife::default(),
         };
@@ -246,7 +267,7 @@ pub(super) async fn show(
             continue;
         };
 
-        let Ok(value) = value_after(&effects, mark, now_ms, || Ok::<_, Infallible>(value));
+        let Ok(value) = value_after(&effects, mark, now, || Ok::<_, Infallible>(value));
         let [_, last] = effects;
         let is_replaced = last.replaced_by > mark;
         let deadline_ms = match target {
@@ -279,7 +300,7 @@ fn first(result: &ActionResult) -> Option<&Entry> {
 
 fn deadline_of(result: &ActionResult) -> Option<u64> {
     let ActionResult::Read { attributes, .. } = result else { return None };
-    attributes.first()?.1.expiry.map(|expiry| expiry.deadline().unwrap_or(u64::MAX))
+    attributes.first()?.1.expiry.map(|expiry| expiry.deadline().unwrap_or(UNKNOWN_MS))
 }
 
 /// Answers a read that asks for the waiting writes.
@@ -304,7 +325,8 @@ pub(crate) async fn read(serving: &Serving, request: &DataRequest, deadline: Ins
 
     let Reading { answer: Answer { outcome, meta }, shown } =
         show(serving, &outbox, id, request, reads.clone(), deadline).await?;
-    Ok(answer_with(&request.op, outcome, meta, reads.into_iter().map(|(target, _)| target).zip(shown)))
+    let shown = reads.into_iter().map(|(target, _)| target).zip(shown);
+    Ok(answer_with(&request.op, outcome, meta, &ShownEnds::new(&serving.cluster), shown))
 }
 
 fn reads_of(op: &Op) -> Option<Vec<(Target, Action)>> {
@@ -319,7 +341,8 @@ fn reads_of(op: &Op) -> Option<Vec<(Target, Action)>> {
 fn answer_with(
     op: &Op,
     mut outcome: Outcome,
-    meta: Meta,
+    mut meta: Meta,
+    ends: &ShownEnds,
     mut shown: impl Iterator<Item = (Target, Shown)>,
 ) -> Answer {
     match (op, &mut outcome) {
@@ -335,8 +358,7 @@ fn answer_with(
                     Target::Element(element) | Target::Receipt(element, _) => element.name,
                 };
                 let entries = Vec::from_iter(shown.value.map(|value| Entry { key, stamp: Stamp::default(), value }));
-                let expiry =
-                    shown.deadline_ms.filter(|at_ms| *at_ms < u64::MAX && !entries.is_empty()).map(Expiry::At);
+                let expiry = ends.of(shown.deadline_ms.filter(|_| !entries.is_empty())).map(Expiry::At);
                 let attributes =
                     Vec::from_iter(expiry.map(|expiry| (0, Attributes { expiry: Some(expiry), revisions: None })));
                 *result = ActionResult::Read { entries, attributes, more: false, total: None };
@@ -348,5 +370,6 @@ fn answer_with(
             }));
         }
     }
+    meta.has_provisional |= ends.has_provisional.get();
     Answer { outcome, meta }
 }

@@ -26,7 +26,9 @@ use futures::{StreamExt, future::join3, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{
-    Outbox, Progress, intake, is_cut_off, mark_id,
+    Outbox, Progress, intake, is_cut_off,
+    lives::KeptLives,
+    mark_id,
     rows::{self, Departure, Entry},
     second_runs::Rewritten,
     tickets,
@@ -106,7 +108,9 @@ async fn drain(cluster: &Cluster, outbox: &Outbox) {
             most: REPLAYED.get(),
             unfit: None,
             copies: BTreeSet::new(),
+            refused: BTreeSet::new(),
             rewritten: Rewritten::default(),
+            kept_lives: KeptLives::default(),
         };
         while outbox.totals().waiting > 0 || outbox.is_in_doubt(cluster) {
             let first = outbox.totals().first;
@@ -152,7 +156,10 @@ pub(super) struct Drain<'a> {
     unfit: Option<u64>,
     /// The entries that the log has skipped, because another copy had run.
     copies: BTreeSet<u64>,
+    /// The refusals in the answer to the last question for a mark.
+    pub(super) refused: BTreeSet<u64>,
     pub(super) rewritten: Rewritten,
+    pub(super) kept_lives: KeptLives,
 }
 
 #[derive(Clone, Copy)]
@@ -347,7 +354,7 @@ impl Drain<'_> {
 
     pub(super) async fn replay(&mut self, place: Place, mark: u64, entries: Vec<Entry>) -> Result<(), Error> {
         let cluster = self.cluster;
-        let entries = ttls::until_new_value(cluster, &self.outbox.rows, entries)
+        let entries = ttls::until_new_value(cluster, &self.outbox.rows, &self.kept_lives, entries)
             .map_err(|error| error.at(cluster.config.me))?;
         let has_ttls = entries.iter().any(Timed::has_ttl);
         let count = entries.len();
@@ -471,6 +478,9 @@ impl Drain<'_> {
                     .refuse(unsure.into_iter().map(|entry| (entry, Some(Refusal::MayHaveRun))).collect(), false)
                     .await;
             }
+        }
+        if is_question {
+            self.refused = mark.refused.iter().map(|(number, _)| *number).collect();
         }
         let causes = BTreeMap::from_iter(mark.causes);
         let mut refused = Vec::new();

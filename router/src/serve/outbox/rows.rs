@@ -14,6 +14,7 @@
 //!   outbox/ x · name · time · number                        a note: a plain value of this waiting entry ends at this time
 //!   outbox/ c · name · fingerprint                          the certificates of a client whose entries wait
 //!   outbox/ b · name · number                               at a site: a decided entry, with the time of that
+//!   outbox/ g · name · number                               at a site: a refused entry that a client has run again, likewise
 //!   outbox/ h · name                                        at a site: the history of the centre that has those
 //! ```
 
@@ -33,7 +34,10 @@ use duet_store::{Batch, Family, StoreError, View, layout};
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
-use super::overlay::{Effect, Target};
+use super::{
+    now::{Now, RUNNING_MS, UNKNOWN_MS},
+    overlay::{Effect, Target},
+};
 use crate::{
     cluster::copies::History,
     node_rows::{Reader, put},
@@ -54,13 +58,14 @@ const DEPARTED: u8 = b'd';
 const ENDING: u8 = b'x';
 const CERTIFICATES: u8 = b'c';
 const KEPT: u8 = b'b';
+const RUN_AGAIN: u8 = b'g';
 const HISTORY: u8 = b'h';
 
 /// The fields of an entry that feature level 6 has added.
-type EntryTail = (Terms, Vec<Action>, Cause, Option<Fingerprint>);
+type EntryTail = (Terms, Vec<Action>, Cause, Option<Fingerprint>, u64);
 
 /// A decided entry of a site, after the time of its decision.
-type Kept = (u64, Entry, Option<Terms>, Vec<Action>, Cause);
+type Kept = (u64, Entry, Option<Terms>, Vec<Action>, Cause, u64, bool);
 
 /// A deferred write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +75,8 @@ pub(super) struct Entry {
     pub(super) epoch: Epoch,
     pub(super) user: Who,
     pub(super) deferred_ms: u64,
-    /// Whether that was the time of the cluster.
+    /// Whether its TTLs count from then: that was the time of the cluster, or they keep ends that the cluster has given. Otherwise
+    /// they count by the running time.
     pub(super) is_time_confirmed: bool,
     pub(super) attempt: Option<WriteId>,
     pub(super) owner: Option<SessionId>,
@@ -79,7 +85,7 @@ pub(super) struct Entry {
     pub(super) intent: Intent,
     pub(super) refusal: Option<Refusal>,
     /// What the node has seen. From feature level 6 on, this takes the place of the two lists of conditions. In the row, it follows
-    /// the other fields, together with the second part of the intent and the last two.
+    /// the other fields, together with the second part of the intent and the next three.
     #[serde(skip)]
     pub(super) terms: Option<Terms>,
     #[serde(skip)]
@@ -87,6 +93,12 @@ pub(super) struct Entry {
     /// The fingerprint of its client's certificate.
     #[serde(skip)]
     pub(super) certificate: Option<Fingerprint>,
+    /// The running time of the node at the ticket.
+    #[serde(skip)]
+    pub(super) running_ms: u64,
+    /// In a kept entry: whether the member of a later replay has lacked it.
+    #[serde(skip)]
+    pub(super) is_skipped: bool,
 }
 
 impl Entry {
@@ -130,14 +142,28 @@ impl Entry {
         self.intent.all_changes().flat_map(Target::of_change)
     }
 
+    /// Returns the moment of its ticket.
+    pub(super) fn time(&self) -> Now {
+        Now { time_ms: self.deferred_ms, is_certain: true, running_ms: self.running_ms }
+    }
+
+    /// Returns the end of one of its TTLs. Before feature level 6, its row has no running time.
+    pub(super) fn end_after(&self, ttl_ms: u64) -> u64 {
+        match self.terms {
+            _ if self.is_time_confirmed => self.deferred_ms.saturating_add(ttl_ms),
+            Some(_) => RUNNING_MS.saturating_add(self.running_ms).saturating_add(ttl_ms),
+            None => UNKNOWN_MS,
+        }
+    }
+
     /// Returns the times at which its values end, as far as the node shows that.
     fn ends_ms(&self) -> impl Iterator<Item = u64> {
         self.intent.all_changes().filter_map(|change| match change {
             Action::Put { lifetime: Lifetime::Millis(ms), .. }
             | Action::Typed(TypedAction::Expire { after_ms: Some(ms), .. })
-                if self.is_time_confirmed && self.terms.is_some() =>
+                if self.terms.is_some() =>
             {
-                Some(self.deferred_ms.saturating_add(*ms))
+                Some(self.end_after(*ms))
             }
             _ => None,
         })
@@ -146,11 +172,12 @@ impl Entry {
     fn decode(key: &[u8], value: &Bytes) -> Result<Entry, StoreError> {
         let (mut entry, tail): (Entry, Option<EntryTail>) =
             frame::decode_with_tail(&layout::unguard(key, value)?).map_err(|error| READER.unreadable(&error))?;
-        if let Some((terms, otherwise, cause, certificate)) = tail {
+        if let Some((terms, otherwise, cause, certificate, running_ms)) = tail {
             entry.terms = Some(terms);
             entry.intent.otherwise = otherwise;
             entry.cause = cause;
             entry.certificate = certificate;
+            entry.running_ms = running_ms;
         }
         Ok(entry)
     }
@@ -263,7 +290,11 @@ impl Rows {
     fn put_entry(&self, batch: &mut Batch, entry: &Entry) {
         let key = self.entry_key(entry.number);
         match &entry.terms {
-            Some(terms) => put(batch, key, &(entry, terms, &entry.intent.otherwise, entry.cause, entry.certificate)),
+            Some(terms) => put(
+                batch,
+                key,
+                &(entry, terms, &entry.intent.otherwise, entry.cause, entry.certificate, entry.running_ms),
+            ),
             None => put(batch, key, entry),
         }
     }
@@ -286,6 +317,15 @@ impl Rows {
         from: u64,
     ) -> Result<impl Iterator<Item = Result<Entry, StoreError>> + use<'a>, StoreError> {
         Ok(self.entries(store, from)?.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.refusal.is_some())))
+    }
+
+    /// Returns the running time of the last entry that can be read, or 0.
+    pub(super) fn last_running_ms(&self, store: &dyn View) -> Result<u64, StoreError> {
+        let (from, to) = layout::prefix_range(self.prefix(ENTRY));
+        let mut rows = store.scan_reverse(Family::Node, &from, Some(&to))?;
+        Ok(rows
+            .find_map(|row| row.and_then(|(key, value)| Entry::decode(&key, &value)).ok())
+            .map_or(0, |it| it.running_ms))
     }
 
     /// Adds an entry that waits.
@@ -338,8 +378,26 @@ impl Rows {
     // The decided entries of a site.
 
     pub(super) fn keep(&self, batch: &mut Batch, entry: &Entry, now_ms: u64) {
-        let kept = (now_ms, entry, &entry.terms, &entry.intent.otherwise, entry.cause);
-        put(batch, self.numbered_key(KEPT, entry.number), &kept);
+        self.keep_as(KEPT, batch, entry, now_ms);
+    }
+
+    /// Keeps a refused entry that a client has run again.
+    pub(super) fn keep_run_again(&self, batch: &mut Batch, entry: &Entry, now_ms: u64) {
+        self.keep_as(RUN_AGAIN, batch, entry, now_ms);
+    }
+
+    /// Lists such an entry as refused once more.
+    pub(super) fn undo_run_again(&self, batch: &mut Batch, entry: &Entry, totals: &mut Totals) {
+        for kind in [RUN_AGAIN, DEPARTED] {
+            batch.delete(Family::Node, self.numbered_key(kind, entry.number));
+        }
+        self.refuse_kept(batch, entry, None, totals);
+    }
+
+    fn keep_as(&self, kind: u8, batch: &mut Batch, entry: &Entry, now_ms: u64) {
+        let kept =
+            (now_ms, entry, &entry.terms, &entry.intent.otherwise, entry.cause, entry.running_ms, entry.is_skipped);
+        put(batch, self.numbered_key(kind, entry.number), &kept);
     }
 
     pub(super) fn forget(&self, batch: &mut Batch, number: u64) {
@@ -352,16 +410,35 @@ impl Rows {
         store: &'a dyn View,
         from: u64,
     ) -> Result<impl Iterator<Item = Result<Entry, StoreError>> + use<'a>, StoreError> {
+        self.kept_as(KEPT, store, from)
+    }
+
+    /// Returns the refused entries that a client has run again, from a number on.
+    pub(super) fn run_again<'a>(
+        &self,
+        store: &'a dyn View,
+        from: u64,
+    ) -> Result<impl Iterator<Item = Result<Entry, StoreError>> + use<'a>, StoreError> {
+        self.kept_as(RUN_AGAIN, store, from)
+    }
+
+    fn kept_as<'a>(
+        &self,
+        kind: u8,
+        store: &'a dyn View,
+        from: u64,
+    ) -> Result<impl Iterator<Item = Result<Entry, StoreError>> + use<'a>, StoreError> {
         let rows = store.scan(
             Family::Node,
-            &self.numbered_key(KEPT, from),
-            Some(&layout::after_prefix(&self.prefix(KEPT))),
+            &self.numbered_key(kind, from),
+            Some(&layout::after_prefix(&self.prefix(kind))),
         )?;
         Ok(rows.map(|row| {
             let (key, value) = row?;
-            let (_, mut entry, terms, otherwise, cause): Kept = READER.decode(&key, &value)?;
+            let (_, mut entry, terms, otherwise, cause, running_ms, is_skipped): Kept =
+                READER.decode(&key, &value)?;
             entry.intent.otherwise = otherwise;
-            Ok(Entry { terms, cause, ..entry })
+            Ok(Entry { terms, cause, running_ms, is_skipped, ..entry })
         }))
     }
 
@@ -373,16 +450,38 @@ impl Rows {
     }
 
     /// Returns the batch that deletes the entries which were decided before a time, or which the later ones leave no room.
-    pub(super) fn forget_kept(&self, store: &dyn View, before_ms: u64, room: u64) -> Result<Batch, StoreError> {
-        let (from, to) = layout::prefix_range(self.prefix(KEPT));
+    /// It reads only the expired entries, and those within the room.
+    pub(super) fn forget_kept(
+        &self,
+        store: &dyn View,
+        before_ms: u64,
+        room: Option<u64>,
+    ) -> Result<Batch, StoreError> {
         let mut batch = Batch::new();
-        let mut used = 0;
-        for row in store.scan_reverse(Family::Node, &from, Some(&to))? {
-            let (key, value) = row?;
-            used += value.len() as u64;
-            if used > room || READER.decode::<Kept>(&key, &value)?.0 < before_ms {
-                batch.delete_range(Family::Node, from, layout::after_prefix(&key));
-                break;
+        for (from, to) in [KEPT, RUN_AGAIN].map(|kind| layout::prefix_range(self.prefix(kind))) {
+            let mut last = None;
+            for row in store.scan(Family::Node, &from, Some(&to))? {
+                let (key, value) = row?;
+                if READER.decode::<Kept>(&key, &value)?.0 >= before_ms {
+                    break;
+                }
+                last = Some(key);
+            }
+
+            if let Some(room) = room {
+                let mut used = 0;
+                for row in store.scan_reverse(Family::Node, &from, Some(&to))? {
+                    let (key, value) = row?;
+                    used += value.len() as u64;
+                    if used > room {
+                        last = last.max(Some(key));
+                        break;
+                    }
+                }
+            }
+
+            if let Some(last) = last {
+                batch.delete_range(Family::Node, from, layout::after_prefix(&last));
             }
         }
         Ok(batch)
@@ -672,4 +771,53 @@ impl Rows {
 
 fn prefix(kind: u8) -> Vec<u8> {
     [layout::OUTBOX, &[kind]].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use duet_store::{Store, memory::MemoryStore};
+
+    use super::*;
+
+    fn entry(number: u64) -> Entry {
+        let put = Action::Put { key: "k".into(), value: vec![0; 1 << 20].into(), lifetime: Lifetime::Unlimited };
+        Entry {
+            number,
+            namespace: NamespaceId(1),
+            epoch: Epoch::FIRST,
+            user: Who::Node(NodeId(1)),
+            deferred_ms: 0,
+            is_time_confirmed: true,
+            attempt: None,
+            owner: None,
+            unchanged: Vec::new(),
+            unchanged_or_ended: Vec::new(),
+            intent: Intent { changes: vec![put], ..Intent::default() },
+            refusal: None,
+            terms: None,
+            cause: Cause::default(),
+            certificate: None,
+            running_ms: 0,
+            is_skipped: false,
+        }
+    }
+
+    #[test]
+    fn kept_writes_stay_for_their_time_unless_they_lack_room() {
+        let store = MemoryStore::new();
+        let rows = Rows::new(NamespaceName::new("orders").unwrap());
+        let mut batch = Batch::new();
+        (1..=70).for_each(|number| rows.keep(&mut batch, &entry(number), 1000 * number));
+        store.write(batch).unwrap();
+        let first_after = |before_ms, room| {
+            store.write(rows.forget_kept(&*store, before_ms, room).unwrap()).unwrap();
+            rows.kept(&*store, 0).unwrap().next().map(|entry| entry.unwrap().number)
+        };
+
+        assert_eq!(first_after(1000, None), Some(1));
+        assert_eq!(first_after(3000, None), Some(3));
+        assert_eq!(first_after(3000, Some(10 << 20)), Some(62));
+        assert_eq!(first_after(65_000, Some(10 << 20)), Some(65));
+        assert_eq!(first_after(u64::MAX, None), None);
+    }
 }

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use duet_proto::{
     Action, Comparison, Condition, Error, Expect, KeyRange, NodeId, Stamp, Test,
-    deferred::{Cause, Failed, MarkId, Refusal},
+    deferred::{Cause, MarkId, Refusal},
     planted_bug,
     sites::Series,
 };
@@ -21,26 +21,29 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     Outbox,
+    lives::KeptLives,
     replay::{Drain, Place, TIMEOUT, first_entries},
     rows::{Entry, Rows},
     tickets,
 };
-use crate::cluster::{
-    Cluster,
-    copies::{History, SiteCopy},
-    engines,
+use crate::{
+    catalog::NamespaceRecord,
+    cluster::{
+        Cluster,
+        copies::{History, SiteCopy},
+        engines,
+    },
 };
 
-/// The time for which a site keeps a decided write, and the size of those of one namespace.
+/// The time for which a site keeps a decided write.
 const KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
-const KEPT_BYTES: u64 = 64 << 20;
+/// With less free space, each namespace keeps only this many bytes of them. A full disk would refuse new writes.
+const SCARCE_BYTES: u64 = 1 << 30;
+const KEPT_BYTES_IF_SCARCE: u64 = 64 << 20;
 /// The time between two deletions of older ones. A site that has not heard of its centre since may have missed a recovery.
 const CLEAN_UP: Duration = Duration::from_secs(600);
 /// The time between two questions for dismissals.
 const DISMISSALS: Duration = Duration::from_secs(60);
-
-/// The cause in a kept write that has run, but that the member of a later replay has lacked.
-const SKIPPED: Cause = Cause { failed: Some(Failed::AsCopy), otherwise_ran: false };
 
 /// The plain values that second runs leave, by their keys and numbers.
 #[derive(Default)]
@@ -93,10 +96,9 @@ impl Outbox {
         Ok(())
     }
 
-    /// At a site, deletes the kept writes that are too old or too many, and the refusals that the centre has dismissed. Never ends.
+    /// At a site, deletes the kept writes that are too old or fill the disk, and the refusals that the centre has dismissed.
     pub(super) async fn clean_up(&self, cluster: &Cluster) {
-        let _ = self.progress.subscribe().wait_for(|progress| progress.history.is_some()).await;
-        loop {
+        while cluster.config.uplink.is_some() {
             for _ in 0..CLEAN_UP.as_secs() / DISMISSALS.as_secs() {
                 sleep(DISMISSALS).await;
                 self.learn_dismissals(cluster).await;
@@ -114,9 +116,10 @@ impl Outbox {
         }
         let rows = Rows::new(self.rows.name.clone());
         let before_ms = cluster.clock.now_ms().saturating_sub(KEPT.as_millis() as u64);
+        let is_scarce = cluster.monitor.sensors.get().is_some_and(|sensors| sensors.free() < SCARCE_BYTES);
+        let room = is_scarce.then_some(KEPT_BYTES_IF_SCARCE);
         let batch =
-            engines::off_thread(cluster, move |strong| rows.forget_kept(&**strong.store(), before_ms, KEPT_BYTES))
-                .await?;
+            engines::off_thread(cluster, move |strong| rows.forget_kept(&**strong.store(), before_ms, room)).await?;
         if !batch.is_empty() {
             cluster.committer.submit_with(batch, drop);
         }
@@ -134,27 +137,34 @@ impl Drain<'_> {
         self.check_links(&record)?;
         // Fresh writes are kept at the end of their turn.
         drop(outbox.turn.lock().await);
+        let place = |series| Place {
+            origin: record.id,
+            present: record.id,
+            era: record.era(),
+            mark: MarkId::of_series(NodeId(0), series),
+            addressed: history.namespace,
+        };
+        outbox.undo_lost_dismissals(cluster, copy).await?;
+        self.book_restored(place).await?;
+        self.copy_listed(copy, &record).await?;
 
         let mut from = 0;
         while let Some(first) =
             outbox.rows.kept(store, from).and_then(|mut kept| kept.next().transpose()).map_err(fault)?
         {
             let series = Series::of(first.number);
-            let mark = MarkId::of_series(NodeId(0), series);
-            let place = Place {
-                origin: record.id,
-                present: record.id,
-                era: record.era(),
-                mark,
-                addressed: history.namespace,
-            };
+            let place = place(series);
             let closed = |entry: &Entry| match entry.namespace == record.id {
                 true => copy.refusal_of(entry.number),
                 false => Some(Refusal::Replaced),
             };
 
             self.send(place, 0, Vec::new(), 0).await?;
-            self.refuse_skipped(series, self.known.map_or(0, |known| known.number)).await?;
+            let mark = self.known.map_or(0, |known| known.number);
+            self.refuse_skipped(series, mark).await?;
+            if outbox.rows.last_kept(store, series).map_err(fault)? > mark {
+                self.kept_lives = self.lives_above(mark.max(series.base())).await?;
+            }
             while let Some(mark) = self.known.map(|known| known.number)
                 && let lost = self.lost(series, mark).map_err(fault)?
                 && let Some(refusal) = lost.first().map(closed)
@@ -165,7 +175,6 @@ impl Drain<'_> {
                 } else {
                     tracing::info!(namespace = %copy.name, writes = lost.len(), "the centre has lost writes, which run again");
                     lost.iter().for_each(|entry| self.rewritten.note(entry));
-                    self.copy_listed(&lost).await?;
                     self.replay(place, mark, lost).await?;
                 }
                 *outbox.stall.lock() = None;
@@ -174,8 +183,20 @@ impl Drain<'_> {
         }
 
         self.known = None;
+        self.kept_lives = KeptLives::default();
         copy.wanted.notify_one();
         outbox.note_history(cluster, history).map_err(fault)
+    }
+
+    /// Follows the TTLs of typed values through all kept and waiting writes.
+    async fn lives_above(&self, mark: u64) -> Result<KeptLives, Error> {
+        planted_bug!(self.cluster, SecondRunsEndRenewedValues, return Ok(KeptLives::default()));
+        let rows = Rows::new(self.outbox.rows.name.clone());
+        let followed = engines::off_thread(self.cluster, move |strong| {
+            let store = &**strong.store();
+            KeptLives::above(mark, in_order(rows.kept(store, 0)?, rows.waiting(store, 0)?))
+        });
+        followed.await
     }
 
     /// Returns whether the next writes may follow a mark. If it does not cover all kept writes, the copy must first tell whether the
@@ -193,19 +214,24 @@ impl Drain<'_> {
         }
 
         // The next mark of this member will cover these writes without their data.
-        let mut batch = Batch::new();
-        for entry in self.kept_of(series, mark + 1).map_err(fault)? {
-            let entry = entry.map_err(fault)?;
-            if entry.refusal.is_none() && entry.cause != SKIPPED {
-                outbox.rows.keep(&mut batch, &Entry { cause: SKIPPED, ..entry }, cluster.clock.latest_ms());
-            }
-        }
         planted_bug!(cluster, SitesTrustMarksWithGaps, return Ok(true));
-        if !batch.is_empty() {
+        let mut from = mark + 1;
+        loop {
+            let unnoted = |entry: &Entry| entry.refusal.is_none() && !entry.is_skipped;
+            let skipped = self
+                .kept_of(series, from)
+                .and_then(|kept| first_entries(kept.filter_ok(unnoted), self.most, |_| true));
+            let skipped = skipped.map_err(fault)?;
+            let Some(last) = skipped.last() else { return Ok(true) };
+            from = last.number + 1;
+
+            let mut batch = Batch::new();
+            for entry in skipped {
+                outbox.rows.keep(&mut batch, &Entry { is_skipped: true, ..entry }, cluster.clock.latest_ms());
+            }
             cluster.strong.store().write(batch).map_err(fault)?;
             outbox.sync(cluster).await.map_err(fault)?;
         }
-        Ok(true)
     }
 
     /// Returns the kept writes of a series from a number on.
@@ -222,7 +248,7 @@ impl Drain<'_> {
     async fn refuse_skipped(&self, series: Series, mark: u64) -> Result<(), Error> {
         loop {
             let skipped = self.kept_of(series, 0).and_then(|kept| {
-                first_entries(kept.filter_ok(|entry| entry.cause == SKIPPED), self.most, |entry| entry.number <= mark)
+                first_entries(kept.filter_ok(|entry| entry.is_skipped), self.most, |entry| entry.number <= mark)
             });
             match skipped.map_err(|error| error.at(self.cluster.config.me))? {
                 skipped if skipped.is_empty() => return Ok(()),
@@ -237,23 +263,71 @@ impl Drain<'_> {
         let store = &**self.cluster.strong.store();
         let from = series.base().max(mark + 1);
         let last = rows.last_kept(store, series)?;
-        let number = |entry: &Result<Entry, StoreError>| entry.as_ref().map_or(0, |entry| entry.number);
-        let waiting = rows.waiting(store, from.max(self.outbox.totals().first))?;
-        let both = rows.kept(store, from)?.merge_by(waiting, |one, other| number(one) <= number(other));
+        let both = in_order(rows.kept(store, from)?, rows.waiting(store, from.max(self.outbox.totals().first))?);
         first_entries(both, self.most, |entry| entry.number <= last)
     }
 
-    /// Gives the centre the copies of those refusals that the site still lists.
-    async fn copy_listed(&self, lost: &[Entry]) -> Result<(), Error> {
+    /// Returns the next refused writes from a number on.
+    fn listed(&self, from: u64) -> Result<Vec<Entry>, Error> {
+        let last_refused = self.outbox.totals().last_refused;
+        let listed = self.outbox.rows.entries(&**self.cluster.strong.store(), from).and_then(|entries| {
+            let entries = entries.take_while(|entry| !entry.as_ref().is_ok_and(|entry| entry.number > last_refused));
+            first_entries(entries.filter_ok(|entry| entry.refusal.is_some()), self.most, |_| true)
+        });
+        listed.map_err(|error| error.at(self.cluster.config.me))
+    }
+
+    /// Takes the writes off the list that an earlier restore had undone, and that this one has brought back.
+    async fn book_restored(&mut self, place: impl Fn(Series) -> Place) -> Result<(), Error> {
+        let Drain { cluster, outbox, .. } = *self;
+        let fault = |error: StoreError| error.at(cluster.config.me);
+        planted_bug!(cluster, SitesListRestoredWrites, return Ok(()));
+        let mut asked = None;
+        let mut from = 0;
+        while let listed = self.listed(from)?
+            && let Some(last) = listed.last()
+        {
+            from = last.number + 1;
+            for entry in listed.into_iter().filter(|entry| entry.refusal == Some(Refusal::Replaced)) {
+                let series = Series::of(entry.number);
+                if asked.replace(series) != Some(series) {
+                    self.known = None;
+                    self.send(place(series), 0, Vec::new(), 0).await?;
+                }
+                // A mark passes a refused write only after its copy.
+                if self.known.is_none_or(|mark| mark.number < entry.number) || self.refused.contains(&entry.number) {
+                    continue;
+                }
+
+                let _turn = outbox.turn.lock().await;
+                if outbox.rows.entry(&**cluster.strong.store(), entry.number).map_err(fault)?.is_some() {
+                    let mut batch = Batch::new();
+                    let mut totals = outbox.totals();
+                    outbox.rows.delete(&mut batch, &entry, &mut totals);
+                    outbox.rows.keep(&mut batch, &Entry { refusal: None, ..entry }, cluster.clock.latest_ms());
+                    outbox.write(cluster, batch, totals).map_err(fault)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the centre the copies of the refusals that the site lists. The new history may lack any of them.
+    async fn copy_listed(&self, copy: &SiteCopy, record: &NamespaceRecord) -> Result<(), Error> {
         let Drain { cluster, outbox, .. } = *self;
         let me = cluster.config.me;
-        let refused = lost.iter().filter(|entry| entry.refusal.is_some());
-        let listed =
-            refused.filter_map(|entry| outbox.rows.entry(&**cluster.strong.store(), entry.number).transpose());
-        let copies = listed.map_ok(|entry| tickets::copy_of(entry, me));
-        let copies = copies.try_collect().map_err(|error: StoreError| error.at(me))?;
-        let Some(record) = self.record() else { return Ok(()) };
-        tickets::send_copies(cluster, &outbox.rows.name, &record, me, copies).await
+        if outbox.totals().refused > 0 {
+            outbox.ask_for_dismissals(cluster, copy).await?;
+        }
+        let mut from = 0;
+        while let listed = self.listed(from)?
+            && let Some(last) = listed.last()
+        {
+            from = last.number + 1;
+            let copies = listed.into_iter().map(|entry| tickets::copy_of(entry, me)).collect();
+            tickets::send_copies(cluster, &outbox.rows.name, record, me, copies).await?;
+        }
+        Ok(())
     }
 
     /// Lists the lost writes that must not run again, and forgets them. A refusal that has changed nothing stays as it is.
@@ -261,11 +335,9 @@ impl Drain<'_> {
         let Drain { cluster, outbox, .. } = *self;
         let mut forgotten = Batch::new();
         lost.iter().for_each(|entry| outbox.rows.forget(&mut forgotten, entry.number));
-        let (unchanged, undone): (Vec<_>, Vec<_>) =
-            lost.into_iter().partition(|entry| entry.refusal.is_some() && !entry.cause.otherwise_ran);
-        self.copy_listed(&unchanged).await?;
+        let undone = lost.into_iter().filter(|entry| entry.refusal.is_none() || entry.cause.otherwise_ran);
         let refuse = |entry| (Entry { cause: Cause::default(), ..entry }, Some(refusal));
-        self.refuse(undone.into_iter().map(refuse).collect(), false).await?;
+        self.refuse(undone.map(refuse).collect(), false).await?;
         cluster.strong.store().write(forgotten).map_err(|error| error.at(cluster.config.me))
     }
 
@@ -277,4 +349,12 @@ impl Drain<'_> {
         };
         Ok(kept.filter(|kept| kept.number == number && has_left_more(kept)))
     }
+}
+
+fn in_order(
+    kept: impl Iterator<Item = Result<Entry, StoreError>>,
+    waiting: impl Iterator<Item = Result<Entry, StoreError>>,
+) -> impl Iterator<Item = Result<Entry, StoreError>> {
+    let number = |entry: &Result<Entry, StoreError>| entry.as_ref().map_or(0, |entry| entry.number);
+    kept.merge_by(waiting, move |one, other| number(one) <= number(other))
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duet_proto::{
-    Error, KeyRange, NamespaceId, NamespaceName, NodeId,
+    Error, KeyRange, Mode, NamespaceId, NamespaceName, NodeId,
     deferred::{
         DeferredWrite, DetailedPage, Handling, OutboxPage, OutboxRequest, PageSummary, Replay, ReplayedWrite, Ticket,
         refusal_keys,
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     catalog::NamespaceRecord,
-    cluster::{Cluster, engines},
+    cluster::{Cluster, copies::SiteCopy, engines},
     serve::Serving,
 };
 
@@ -264,10 +264,18 @@ impl Tickets {
         let mut batch = Batch::new();
         let mut totals = outbox.totals();
         let namespace = self.record.as_ref().map(|record| record.id).unwrap_or_default();
+        // An eventual run at a site is a new entry, which the site keeps anyway.
+        let is_strong = |copy: Arc<SiteCopy>| copy.held().is_ok_and(|held| held.cursor.mode() == Mode::Strong);
+        let keeps = was_run_again && cluster.copy(name).is_some_and(is_strong);
         for write in writes {
             let number = write.ticket.number;
             match outbox.rows.entry(store, number).map_err(fault)? {
-                Some(entry) => outbox.rows.delete(&mut batch, &entry, &mut totals),
+                Some(entry) => {
+                    outbox.rows.delete(&mut batch, &entry, &mut totals);
+                    if keeps {
+                        outbox.rows.keep_run_again(&mut batch, &entry, cluster.clock.latest_ms());
+                    }
+                }
                 // Another client has dismissed it meanwhile.
                 None if !self.counts(store, &write).map_err(fault)? => continue,
                 None => {}

@@ -7,7 +7,8 @@ use duet_proto::{Action, KeyRange, Lifetime, TypedAction, deferred::Seen, plante
 use duet_store::StoreError;
 
 use super::{
-    lives::WaitingLife,
+    lives::{KeptLives, WaitingLife},
+    now::Now,
     overlay::Target,
     rows::{Entry, Rows},
 };
@@ -16,35 +17,49 @@ use crate::cluster::Cluster;
 /// An entry with the TTLs under which it has changed typed values.
 pub(super) struct Timed {
     pub(super) entry: Entry,
-    lives: Vec<(Bytes, WaitingLife)>,
+    /// Each key with its TTL after this entry, and after the last one.
+    lives: Vec<(Bytes, [WaitingLife; 2])>,
 }
 
 impl Timed {
     /// Returns whether the entry has changed a typed value with a waiting TTL.
     pub(super) fn has_ttl(&self) -> bool {
-        self.lives.iter().any(|(_, life)| life.end_ms.is_some())
+        self.lives.iter().any(|(_, [life, _])| life.end_ms.is_some())
     }
 }
 
 /// Returns the entries for one replay. It ends before an entry that follows the end of a typed value: all writes of a replay have
 /// one time, so the TTL of an earlier entry would also end the new value.
-pub(super) fn until_new_value(cluster: &Cluster, rows: &Rows, entries: Vec<Entry>) -> Result<Vec<Timed>, StoreError> {
+pub(super) fn until_new_value(
+    cluster: &Cluster,
+    rows: &Rows,
+    kept: &KeptLives,
+    entries: Vec<Entry>,
+) -> Result<Vec<Timed>, StoreError> {
     let store = &**cluster.strong.store();
     let mut ending = BTreeSet::new();
     let mut timed = Vec::with_capacity(entries.len());
     for entry in entries {
         let mut lives = Vec::new();
         for key in typed_keys(entry.intent.all_changes()) {
-            let effect = rows.effect(store, &entry, &row::life_key(&key))?;
-            lives.extend(effect.map(|effect| (key, WaitingLife::of(&effect))));
+            let target = row::life_key(&key);
+            let found = match rows.effect(store, &entry, &target)? {
+                Some(effect) => {
+                    let later = rows.effects(store, entry.id(), &target, entry.number)?;
+                    Some([&effect, later.as_ref().map_or(&effect, |[_, last]| last)].map(WaitingLife::of))
+                }
+                None => kept.of(&key, entry.number),
+            };
+            lives.extend(found.map(|found| (key, found)));
         }
 
-        let mut begins_anew = lives.iter().any(|(key, life)| life.begun_by == entry.number && ending.contains(key));
+        let mut begins_anew =
+            lives.iter().any(|(key, [life, _])| life.begun_by == entry.number && ending.contains(key));
         planted_bug!(cluster, ReplaysSpanEnds, begins_anew = false);
         if begins_anew {
             break;
         }
-        ending.extend(lives.iter().filter(|(_, life)| life.end_ms.is_some()).map(|(key, _)| key.clone()));
+        ending.extend(lives.iter().filter(|(_, [life, _])| life.end_ms.is_some()).map(|(key, _)| key.clone()));
         timed.push(Timed { entry, lives });
     }
     Ok(timed)
@@ -54,19 +69,22 @@ pub(super) fn until_new_value(cluster: &Cluster, rows: &Rows, entries: Vec<Entry
 /// The entries up to `mark` are decided.
 pub(super) fn shorten(cluster: &Cluster, rows: &Rows, mark: u64, timed: Timed) -> Result<Entry, StoreError> {
     let Timed { mut entry, lives } = timed;
-    // An unconfirmed time must not end a value early.
-    let Some(now_ms) = cluster.clock.passed_ms().filter(|_| entry.is_time_confirmed) else { return Ok(entry) };
-    let waited_ms = now_ms.saturating_sub(entry.deferred_ms);
+    let now = Now::of(&cluster.clock);
+    for seen in entry.terms.iter_mut().flat_map(|terms| &mut terms.seen) {
+        seen.deadline_ms = seen.deadline_ms.map(|end_ms| now.in_cluster_time(end_ms));
+    }
+    let ticket_ms = entry.end_after(0);
+    let Some(waited_ms) = now.beside(ticket_ms).map(|now_ms| now_ms.saturating_sub(ticket_ms)) else {
+        return Ok(entry);
+    };
 
     let store = &**cluster.strong.store();
     let mut renewed = BTreeSet::new();
     let mut ended = BTreeSet::new();
-    for (key, own) in lives {
-        let effects = rows.effects(store, entry.id(), &row::life_key(&key), entry.number)?;
-        let last = effects.map(|[_, last]| WaitingLife::of(&last));
-        if last.is_some_and(|last| last.begun_by <= entry.number && last.end_ms != own.end_ms) {
+    for (key, [own, last]) in lives {
+        if last.begun_by <= entry.number && last.end_ms != own.end_ms {
             renewed.insert(key);
-        } else if own.end_ms.is_some_and(|end_ms| end_ms <= now_ms) {
+        } else if now.is_past(own.end_ms) {
             // A TTL of the same replay ends this entry by itself. One that was refused must end nothing.
             let mut has_run = own.given_by <= mark && rows.has_run_as_shown(store, own.given_by)?;
             planted_bug!(cluster, RefusedTtlsEnd, has_run = true);
@@ -104,7 +122,7 @@ fn end_again(entry: &mut Entry, ended: &BTreeSet<Bytes>) {
             }
         }
         // With the lowest version, every element of another writer counts as unseen, and the log leaves this TTL out.
-        seen.extend(keys.iter().map(|_| Seen::default()));
+        seen.extend(keys.iter().map(|_| Seen { deadline_ms: Some(0), ..Seen::default() }));
         let end = |key| Action::Typed(TypedAction::Expire { key, after_ms: Some(1), renew: false });
         changes.extend(keys.into_iter().map(end));
     }

@@ -23,6 +23,7 @@ use super::{
     Outbox,
     lists::{Overlaid, catch_up_store},
     lives::{self, WaitingLife},
+    now::{Now, RUNNING_MS},
     overlay::{Target, WAITING, error_of, local_read},
     rows::{Entry, Totals},
 };
@@ -34,7 +35,8 @@ use crate::serve::{
 /// Stands for the last entry that was returned, while the waiting writes follow the present entries of the replica.
 const REPLICA_DONE: &[u8] = &[u8::MAX; 8];
 /// The writers under which a cursor has its position. The cursor of a strong epoch has no other use for writers.
-const WRITERS: [NodeId; 4] = [NodeId(u32::MAX - 3), NodeId(u32::MAX - 2), NodeId(u32::MAX - 1), NodeId(u32::MAX)];
+const WRITERS: [NodeId; 5] =
+    [NodeId(u32::MAX - 4), NodeId(u32::MAX - 3), NodeId(u32::MAX - 2), NodeId(u32::MAX - 1), NodeId(u32::MAX)];
 /// The pause between two looks at the link, while the fate of an end depends on it.
 const LINK_PAUSE_MS: u64 = 1000;
 
@@ -45,8 +47,8 @@ struct Position {
     undecided: u64,
     /// It knows the effects of the entries before this one.
     untold: u64,
-    /// It knows of the TTLs that have ended before this time.
-    unended_ms: u64,
+    /// It knows of the TTLs that have ended before these times: that of the cluster, and the running time.
+    unended_ms: [u64; 2],
     /// Whether it was told of the end of a typed value that the log had not decided.
     has_assumed_end: bool,
 }
@@ -54,13 +56,14 @@ struct Position {
 impl Position {
     fn of(cursor: &WatchCursor) -> Option<Position> {
         let seen =
-            <&[_; 4]>::try_from(&cursor.seen[..]).ok().filter(|seen| seen.map(|(writer, _)| writer) == WRITERS)?;
-        let [undecided, untold, unended_ms, has_assumed_end] = seen.map(|(_, Hlc(number))| number);
-        Some(Position { undecided, untold, unended_ms, has_assumed_end: has_assumed_end > 0 })
+            <&[_; 5]>::try_from(&cursor.seen[..]).ok().filter(|seen| seen.map(|(writer, _)| writer) == WRITERS)?;
+        let [undecided, untold, time_ms, running_ms, has_assumed_end] = seen.map(|(_, Hlc(number))| number);
+        Some(Position { undecided, untold, unended_ms: [time_ms, running_ms], has_assumed_end: has_assumed_end > 0 })
     }
 
     fn to_seen(self) -> Vec<(NodeId, Hlc)> {
-        let numbers = [self.undecided, self.untold, self.unended_ms, self.has_assumed_end.into()];
+        let [time_ms, running_ms] = self.unended_ms;
+        let numbers = [self.undecided, self.untold, time_ms, running_ms, self.has_assumed_end.into()];
         WRITERS.into_iter().zip(numbers.map(Hlc)).collect()
     }
 
@@ -100,7 +103,8 @@ pub(super) async fn answer(
     let mut progress = outbox.progress.subscribe();
     let totals = outbox.totals();
     let untold = if watch.start == WatchStart::Now { totals.last + 1 } else { totals.first };
-    let unended_ms = if begins { 0 } else { cluster.clock.now_ms() };
+    let now = Now::of(&cluster.clock);
+    let unended_ms = if begins { [0, RUNNING_MS] } else { [now.time_ms, RUNNING_MS.saturating_add(now.running_ms)] };
     let mut position =
         position.unwrap_or(Position { undecided: totals.first, untold, unended_ms, has_assumed_end: false });
     let is_settled = || {
@@ -113,11 +117,13 @@ pub(super) async fn answer(
     }
 
     let fault = |fault| error_of(cluster, fault);
-    let next_end = endings(&outbox, &**cluster.strong.store(), namespace, position.unended_ms).map_err(fault)?.next();
-    let next_end_ms = next_end.and_then(Result::ok).map(|(end_ms, _)| end_ms);
     let mut hold_ms = if position.has_assumed_end { LINK_PAUSE_MS } else { u64::MAX };
-    if let Some((end_ms, now_ms)) = next_end_ms.zip(cluster.clock.passed_ms()) {
-        hold_ms = hold_ms.min(end_ms.saturating_sub(now_ms) + if is_settled() { LINK_PAUSE_MS } else { 0 });
+    for from_ms in position.unended_ms {
+        let next_end_ms = first_end(&outbox, &**cluster.strong.store(), namespace, from_ms).map_err(fault)?;
+        if let Some((end_ms, now_ms)) = next_end_ms.zip(now.beside(from_ms)) {
+            let pause_ms = if is_settled() { LINK_PAUSE_MS } else { 0 };
+            hold_ms = hold_ms.min(end_ms.saturating_sub(now_ms).saturating_add(pause_ms));
+        }
     }
     watch.hold_ms = watch.hold_ms.min(hold_ms.try_into().unwrap_or(u32::MAX));
     let has_types = matches!(request.op, Op::WatchAll(_));
@@ -149,30 +155,36 @@ pub(super) async fn answer(
     let rows = Overlaid::open(cluster, &outbox, &*store, id)?;
     let seen_writer = (position.undecided < position.untold).then(|| writer_of(cluster.config.me));
     let mut targets = BTreeSet::new();
+    let mut ended = BTreeSet::new();
     if page.next.scanned.is_none() {
         targets = news(&outbox, &*store, totals, &mut position).map_err(fault)?;
-        let now_ms = cluster.clock.passed_ms().unwrap_or(0);
+        let now = Now::of(&cluster.clock);
         let mut has_more = false;
         if is_settled() {
             // The log ends these values. If the link drops first, the next request continues with the first of them.
-            let first = endings(&outbox, &*store, namespace, position.unended_ms).map_err(fault)?.next();
-            let first_ms = first.and_then(Result::ok).map_or(now_ms, |(end_ms, _)| end_ms.min(now_ms));
-            position.unended_ms = position.unended_ms.max(first_ms);
+            for unended_ms in &mut position.unended_ms {
+                let now_ms = now.beside(*unended_ms).unwrap_or(0);
+                let first_ms = first_end(&outbox, &*store, namespace, *unended_ms).map_err(fault)?;
+                *unended_ms = first_ms.unwrap_or(now_ms).min(now_ms).max(*unended_ms);
+            }
         } else {
-            has_more = add_ended(&outbox, &*store, id, now_ms, &mut position, &mut targets).map_err(fault)?;
+            for unended_ms in &mut position.unended_ms {
+                has_more |= add_ended(&outbox, &*store, id, now, unended_ms, &mut ended).map_err(fault)?;
+            }
             position.has_assumed_end |= has_types
-                && targets.iter().any(|target| matches!(target, Target::Life(key) if watch.range.contains(key)));
+                && ended.iter().any(|target| matches!(target, Target::Life(key) if watch.range.contains(key)));
         }
         if begins && (has_more || position.is_behind(totals)) {
             page.next.scanned = Some(Bytes::from_static(REPLICA_DONE));
         }
     }
+    targets.extend(ended.iter().cloned());
     targets.retain(|target| match target {
         Target::Key(key) => watch.range.contains(key),
         Target::Element(element) => has_types && watch.range.contains(&element.key),
         Target::Receipt(..) | Target::Life(_) => false,
     });
-    if show(&rows, page, targets, seen_writer).map_err(fault)? {
+    if show(&rows, page, targets, &ended, seen_writer).map_err(fault)? {
         // The next page may have further outdated events.
         position.undecided = position.undecided.min(position.untold - 1);
     }
@@ -235,32 +247,36 @@ fn endings<'a>(
     }))
 }
 
+fn first_end(outbox: &Outbox, store: &dyn View, namespace: NamespaceId, from_ms: u64) -> Result<Option<u64>, Fault> {
+    Ok(endings(outbox, store, namespace, from_ms)?.next().transpose()?.map(|(end_ms, _)| end_ms))
+}
+
 /// Adds the targets whose TTL is over, because the log of a node that is cut off ends none. Returns whether more are left.
 /// For a typed value, these are its TTL and its elements.
 fn add_ended(
     outbox: &Outbox,
     store: &dyn View,
     id: EpochId,
-    now_ms: u64,
-    position: &mut Position,
+    now: Now,
+    unended_ms: &mut u64,
     targets: &mut BTreeSet<Target>,
 ) -> Result<bool, Fault> {
     let source = (&outbox.rows, store, id);
-    for found in endings(outbox, store, id.namespace, position.unended_ms)? {
+    let now_ms = now.beside(*unended_ms).unwrap_or(0);
+    for found in endings(outbox, store, id.namespace, *unended_ms)? {
         let (end_ms, ending) = found?;
         // A page ends only between two times.
-        if end_ms > now_ms || end_ms >= position.unended_ms && targets.len() >= limits::SCAN_ENTRIES as usize {
+        if end_ms > now_ms || end_ms >= *unended_ms && targets.len() >= limits::SCAN_ENTRIES as usize {
             return Ok(end_ms <= now_ms);
         }
-        position.unended_ms = end_ms + 1;
+        *unended_ms = end_ms + 1;
 
         match ending {
             Ending::Entry(number) => {
                 for target in outbox.rows.entry(store, number)?.iter().flat_map(Entry::targets) {
                     if let Target::Life(key) = &target {
                         // A later write may have renewed the TTL.
-                        if WaitingLife::read(source, key, number.saturating_sub(1), Some(now_ms))?.begun_by <= number
-                        {
+                        if WaitingLife::read(source, key, number.saturating_sub(1), now)?.begun_by <= number {
                             continue;
                         }
                         lives::add_elements(source, key, targets)?;
@@ -279,7 +295,7 @@ fn add_ended(
     Ok(false)
 }
 
-/// Gives the events of the replica their shown values, and adds one for each of `targets`.
+/// Gives the events of the replica their shown values, and adds one for each of `targets`. Some of these have `ended`.
 ///
 /// `seen_writer` is that of the outbox, if the watcher has seen writes while they were waiting. Their events must not take it back
 /// to earlier values. Returns whether the page had such events.
@@ -287,6 +303,7 @@ fn show(
     rows: &Overlaid<'_>,
     page: &mut WatchPage,
     targets: BTreeSet<Target>,
+    ended: &BTreeSet<Target>,
     seen_writer: Option<NodeId>,
 ) -> Result<bool, Fault> {
     let mut was_outdated = false;
@@ -298,7 +315,7 @@ fn show(
         };
         let is_waiting = rows.waiting(&target.bytes())?.is_some();
         if is_waiting || Some(stamp.node) == seen_writer {
-            let shown = event_of(rows, target)?;
+            let shown = event_of(rows, target, matches!(event, WatchEvent::Changed(change) if change.expired))?;
             if is_waiting || value_of(&shown) != value_of(event) {
                 was_outdated |= !is_waiting;
                 *event = shown;
@@ -306,7 +323,8 @@ fn show(
         }
     }
     for target in targets {
-        page.events.push(event_of(rows, target)?);
+        let has_ended = ended.contains(&target);
+        page.events.push(event_of(rows, target, has_ended)?);
     }
     Ok(was_outdated)
 }
@@ -319,7 +337,7 @@ fn value_of(event: &WatchEvent) -> Option<&Bytes> {
     }
 }
 
-fn event_of(rows: &Overlaid<'_>, target: Target) -> Result<WatchEvent, Fault> {
+fn event_of(rows: &Overlaid<'_>, target: Target, has_ended: bool) -> Result<WatchEvent, Fault> {
     let split = |found: Option<(Stamp, Bytes)>| {
         let (stamp, value) = found.unzip();
         (stamp.filter(|stamp| *stamp != WAITING).unwrap_or_default(), value)
@@ -334,9 +352,9 @@ fn event_of(rows: &Overlaid<'_>, target: Target) -> Result<WatchEvent, Fault> {
     Ok(WatchEvent::Changed(KeyChange {
         key,
         stamp,
+        expired: has_ended && value.is_none(),
         value,
         attributes: none,
-        expired: false,
         previous: None,
         previous_attributes: none,
         revision: 0,

@@ -7,13 +7,14 @@
 //! | another value otherwise, or none before the end of a TTL | is refused as `changed` |
 //!
 //! A write that another member has run already only *mends*: it replaces the value that a repetition of an earlier write has left.
+//! That also happens after a switch to strong.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use duet_proto::{
     Action, ActionResult, Check, Condition, Conflict, ConflictCause, ConflictWrite, Element, EpochId, Error, Expect,
-    Freshness, Hlc, KeyRange, Kind, Lifetime, NamespaceName, NodeId, Outcome, Record, Rules, Stamp, Test,
+    Freshness, Hlc, KeyRange, Kind, Lifetime, Mode, NamespaceName, NodeId, Outcome, Record, Rules, Stamp, Test,
     TypedAction,
     deferred::{Cause, Failed, Handling, Mark, Refusal, Replay, ReplayedWrite, Seen, Ticket},
     new_conflict, number, planted_bug,
@@ -133,8 +134,14 @@ impl Member<'_> {
         let cluster = &*serving.cluster;
         let id = EpochId { namespace: record.id, epoch: record.epoch };
         let (plan, refused) = {
-            let stored = cluster.eventual.stored(id);
-            let (view, _) = stored.ok_or_else(|| engines::changing(name, "its replica on this node has ended"))?;
+            let view = match record.mode {
+                Mode::Eventual => cluster.eventual.stored(id).map(|(view, _)| view),
+                Mode::Strong => {
+                    cluster.strong.write_applied(id).await;
+                    cluster.strong.stored(id).map_err(|error| error.at(cluster.config.me))?.map(|stored| stored.view)
+                }
+            };
+            let view = view.ok_or_else(|| engines::changing(name, "its replica on this node has ended"))?;
             let now =
                 Stamp { epoch: id.epoch, hlc: Hlc::from_millis(cluster.clock.now_ms()), node: cluster.config.me };
             let judge = Judge { cluster, rows: &Stored::new(&*view, id.namespace), now };
@@ -391,6 +398,12 @@ impl Judge<'_> {
             Action::Delete { range, .. } => (&range.start, None, None),
             Action::Typed(TypedAction::Put(element, value)) => (&element.key, Some(element), Some(value)),
             Action::Typed(TypedAction::Remove(element)) => (&element.key, Some(element), None),
+            // Another client has removed the TTL that this one continues.
+            Action::Typed(TypedAction::Expire { key, renew: false, .. })
+                if seen.deadline_ms.is_some() && duet_typed::is_permanent(self.rows, key, self.now.hlc)? =>
+            {
+                return Ok(true);
+            }
             Action::Typed(TypedAction::Expire { key, after_ms: Some(ms), .. }) => {
                 // Two sites often renew the same value, so the later end wins.
                 let end_ms = Life::of(self.rows.get(&row::life_key(key))?.as_ref().map(|it| &it.body)).deadline_ms;

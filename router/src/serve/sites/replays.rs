@@ -42,11 +42,15 @@ pub(crate) async fn replay(
     }
     let Marks { logged, highest, latest, latest_at, .. } =
         marks::read(&Stored::new(&*view, record.id), replay.mark, replay.node).map_err(fault)?;
-    let mut mark = if record.mode == Mode::Eventual { latest } else { highest };
+    // Until the log has continued the series, a repetition of an eventual member may hide later puts.
+    let mut eventual_until = if logged < highest.number && !is_fresh { highest.number } else { 0 };
+    let mut mark = if record.mode == Mode::Eventual || eventual_until > 0 { latest } else { highest };
     planted_bug!(
         cluster,
         SiteMarksOfOneMode,
-        mark.number = if record.mode == Mode::Strong { logged } else { mark.number }
+        if record.mode == Mode::Strong {
+            (mark.number, eventual_until) = (logged, 0);
+        }
     );
     let asked = Replay { writes: Vec::new(), ..replay };
 
@@ -61,7 +65,11 @@ pub(crate) async fn replay(
             give_ids(&mut replay);
         }
 
-        let ran = if record.mode == Mode::Eventual {
+        let only_mends = record.mode == Mode::Strong && replay.writes[0].number <= eventual_until;
+        if only_mends {
+            replay.writes.retain(|write| write.number <= eventual_until);
+        }
+        let ran = if record.mode == Mode::Eventual || only_mends {
             eventual::run(serving, name, &record, replay, latest_at, deadline).await?
         } else {
             see_earlier_epochs(&mut replay, record.epoch);

@@ -85,6 +85,8 @@ fn the_commands_for_data_and_backups_know_the_copies_of_a_site() -> Result<()> {
     office.run("duet ns create stock; duet ns create carts --mode eventual; duet put carts price 5")?;
     office.run("duet add carts tea 1 --id first; duet snapshot save all.snap; echo secret-word | duet user add boss --password")?;
     office.fails("duet site invite boss", "boss is a user")?;
+    office.run("duet grant carts --to billing --read")?;
+    office.fails("duet site invite billing --grant stock", "billing has other permissions already")?;
     shop.set_up(&(office.run("duet site invite shop-1 --grant stock --grant carts")? + " $LOOPBACK"))?;
     office.fails("echo secret-word | duet user add shop-1 --password", "shop-1 is a site")?;
     shop.await_output("duet scan stock --local; duet get carts price", "5")?;
@@ -104,9 +106,10 @@ fn the_commands_for_data_and_backups_know_the_copies_of_a_site() -> Result<()> {
     shop.await_link(false)?;
     ensure!(shop.run("for _ in 1 2 3; do duet add carts cake 5 --id mine; done")? == "5\n5\n5");
     shop.fails("duet add carts cake 6 --id mine", "was used to add 5")?;
+    shop.run("duet expire carts cake 1h")?;
     shop.fails("duet export stock stock.jsonl --timeout 1s", "needs its link to the centre")?;
     shop.fails("duet export carts carts.jsonl --timeout 1s", "may lack writes")?;
-    shop.run("grep cake carts.jsonl.incomplete")?;
+    shop.run("grep cake carts.jsonl.incomplete | grep expires_ms")?;
 
     // None of these writes may undo what the office does meanwhile, or hold up the last one.
     shop.kill();
@@ -119,6 +122,27 @@ fn the_commands_for_data_and_backups_know_the_copies_of_a_site() -> Result<()> {
     office.start()?;
     office.await_output("duet scan carts", "cake\t5\nlast\t1\nprice\t6\ntea\t3")?;
     office.await_output("duet status | grep -c '3 writes of sites refused'", "1")
+}
+
+#[test]
+fn a_ttl_after_a_power_failure_is_shown_and_exported() -> Result<()> {
+    let [mut office, mut shop] = [Machine::new()?, Machine::new()?];
+    office.set_up("duetd init $LOOPBACK")?;
+    office.run("duet ns create logins --mode eventual; duet put logins motto hello")?;
+    shop.set_up(&(office.run("duet site invite shop-1 --grant logins")? + " $LOOPBACK"))?;
+    shop.await_output("duet get logins motto", "hello")?;
+
+    // The shop starts without the time of the office.
+    office.kill();
+    shop.kill();
+    shop.start()?;
+    shop.run("duet put logins ada first --ttl 1h; duet add logins visits 1; duet expire logins visits 1h")?;
+    shop.run("duet get logins ada --details --json | grep 'expires_ms..[0-9]'")?;
+    shop.fails("duet export logins logins.jsonl --local", "may be too early")?;
+    ensure!(shop.run("grep -c 'expires_ms.*may_expire_early' logins.jsonl.incomplete")? == "2");
+
+    office.start()?;
+    office.await_output("duet get logins ada; duet export logins - | grep -c expires_ms", "first\n2")
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! The simulations must find the bugs that are planted in the engines, the router, the gate and the ways in.
 //! `engine-eventual/tests/model` finds the other bugs of that engine.
 //!
-//! `planted-seeds.txt` has the seed that finds each bug. If a change of the code makes it miss, the test searches the
-//! following seeds. `make planted-seeds` searches from 0 on and writes the file, which then shows how many seeds each bug needs.
+//! `planted-seeds.txt` has the seed that finds each bug. If a change of the code makes it miss, the test searches from
+//! 0 on, which can take minutes. `make planted-seeds` writes the seeds that it finds to the file.
 
 use duet_engine_eventual::Planted as Eventual;
 use duet_engine_strong::Planted as Strong;
@@ -103,6 +103,13 @@ planted! {
     a_mark_that_covers_lost_writes: site_disasters, Router::SitesTrustMarksWithGaps, ["vanish in a recovery"];
     a_write_that_is_booked_and_refused: site_marks, Router::SitesRefusedByOneMember, ["booked and refused"];
     a_site_that_forgets_what_is_booked: site_disasters, Router::SitesForgetBookedWrites, ["is Some(Booked)"];
+    a_sale_that_a_power_failure_and_a_recovery_lose: site_disasters, Router::SitesAnswerBeforeKeeping, ["not in the books once"];
+    a_new_copy_that_a_power_failure_loses: site_disasters, Router::SitesForgetTheirLog, ["has lost its new copy"];
+    an_addition_that_outlives_its_ttl: site_marks, Router::SiteAdditionsOutliveTtls, ["outlived its TTL"];
+    a_second_run_that_a_restore_loses: site_disasters, Router::SitesForgetWritesRunAgain, ["after a second restore"];
+    a_refusal_that_a_restore_has_booked: site_disasters, Router::SitesListRestoredWrites, ["has brought back"];
+    a_ttl_that_counts_a_downtime: site_marks, Router::TtlsCountByLaggingTime, ["has ended early"];
+    a_cart_that_ends_between_second_runs: site_disasters, Router::SecondRunsEndRenewedValues, ["of a renewed cart"];
     a_site_that_shows_a_page: chain, Router::SitesShowPages, ["half of a transaction"];
     a_cloned_site_with_the_same_numbers: site_disasters, Router::SitesKeepTheirSeries, ["not in the books once"];
     a_site_that_resumes_from_an_image: site_disasters, Router::SitesTrustAnyMark, ["not the refusal MayHaveRun"];
@@ -248,15 +255,13 @@ mod search {
     pub(super) fn is_found(test: &str, simulation: &str, bug: Bug, about: &[&str]) {
         let simulation = Simulation::named(simulation);
         let stored = with_seeds(|seeds| seeds.get(test).copied());
-        let renews = std::env::var_os("DUET_SIM_STORE_SEEDS").is_some();
-        let first = stored.filter(|_| !renews).unwrap_or(0);
-        let violations =
-            (first..first + SEARCHED).filter_map(|seed| Some((seed, simulation.check(seed, Some(bug)).err()?)));
+        let seeds = stored.into_iter().chain((0..SEARCHED).filter(|seed| Some(*seed) != stored));
+        let violations = seeds.filter_map(|seed| Some((seed, simulation.check(seed, Some(bug)).err()?)));
         let mut violations = violations.inspect(|(_, violation)| println!("{violation}"));
         let found = violations.find(|(_, violation)| about.iter().any(|about| violation.contains(about)));
         let (seed, _) = found.unwrap_or_else(|| panic!("{bug:?} was not found as {about:?} in {SEARCHED} seeds"));
         simulation.passes([seed]);
-        if renews {
+        if std::env::var_os("DUET_SIM_STORE_SEEDS").is_some() {
             with_seeds(|seeds| seeds.insert(test.to_owned(), seed));
         }
     }

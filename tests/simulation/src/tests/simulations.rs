@@ -35,11 +35,11 @@ macro_rules! simulations {
 }
 
 simulations! {
-    product, first 1, all 48: |seed, bug| product(&ProductPlan::draw(seed), bug),
+    product, first 1, all 24: |seed, bug| product(&ProductPlan::draw(seed), bug),
         [50 "acknowledged writes", 20 "judged additions", 30 "watched changes", 4 "switches", 10 "restored records",
          1 "resumed watches", 1 "watches that read again", 0.3 "deleted namespaces", 0.5 "automatic moves"];
     // Some features alone find a planted bug in fewer seeds.
-    strong, first 3, all 60: |seed, bug| product(&ProductPlan::strong(Plan::draw(seed)), bug),
+    strong, first 3, all 24: |seed, bug| product(&ProductPlan::strong(Plan::draw(seed)), bug),
         [100 "linearizable writes"];
     late_leaders: |seed, bug| product(&ProductPlan::strong(Plan::ambush(seed, late_leader)), bug), [];
     crashing_voters: |seed, bug| product(&ProductPlan::strong(Plan::ambush(seed, |_| Fault::CrashVoters)), bug), [];

@@ -11,6 +11,7 @@ mod chain;
 mod scripts;
 mod shop;
 mod theft;
+mod ttls;
 
 use std::collections::BTreeMap;
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use duet_client::{Check, Element, Fate, KeyRange, Namespace, Refusal, Submitted, Ticket};
 use duet_proto::{Grant, Grantee, NodeId, Right, portion::Shrunk};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::{Office, Shop, contents};
+use super::{Office, Shop, contents, ttls};
 use crate::sim::{
     Bug, Finding, Plan, duet,
     placement::{check, switch},
@@ -16,7 +16,7 @@ use crate::sim::{
 
 const NOTES: usize = 6;
 /// The time in which a site notices a drop.
-const NOTICE: Duration = Duration::from_secs(3);
+pub(super) const NOTICE: Duration = Duration::from_secs(3);
 
 /// Lets two eventual members run the same writes of a shop, and then lets the shop send them once more.
 ///
@@ -65,10 +65,6 @@ pub fn run_site_marks(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         until(async || office.carts.delete("shop-1/login").await.map_err(text)).await?;
         sleep(NOTICE).await;
         if seed % 2 == 1 {
-            // The shop mends the last put first.
-            shop.machine.set_link(true);
-            shop.machine.roll_back(&backup).await?;
-            office.await_equal(&shop).await?;
             switch(&office.run.client, "carts").await?;
         }
         shop.machine.set_link(false);
@@ -87,9 +83,32 @@ pub fn run_site_marks(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         let refused =
             Vec::from_iter(carts.deferred().all().await.map_err(text)?.into_iter().map(|write| write.refusal));
         check(refused == [Some(Refusal::Changed)], &format!("the site lists the refusals {refused:?}"))?;
+        ttls::outlive(&office, &mut shop, seed).await?;
+        if !seed.is_multiple_of(3) {
+            ttls::limit_a_rate(&office, &shop).await?;
+            ttls::miss_a_night(&office, &mut shop, seed).await?;
+            fill_a_batch(&office, &shop).await?;
+        }
         shop.machine.crash()?;
         office.run.finish().await
     })
+}
+
+/// The largest batch that a shop acknowledges must run at the office.
+async fn fill_a_batch(office: &Office, shop: &Shop) -> Result<(), String> {
+    shop.machine.set_link(false);
+    for name in ["carts", "stock"] {
+        let namespace = shop.namespace(name)?;
+        let puts = (0..1024).fold(namespace.batch(), |batch, at| batch.put(format!("shop-1/many/{at}"), "v"));
+        drop(puts.run_or_defer().await.map_err(text)?);
+    }
+    shop.machine.set_link(true);
+    office.await_equal(shop).await?;
+    for central in [&office.carts, &office.stock] {
+        let last = central.get("shop-1/many/1023").await.map_err(text)?;
+        check(last.is_some(), "the office has refused a batch for its size")?;
+    }
+    Ok(())
 }
 
 /// Node 1 runs a write. The shop forgets that, and sends it to node 2, which has a newer value for its put.
@@ -134,7 +153,7 @@ pub fn run_site_disasters(seed: u64, planted: Option<Bug>) -> Result<(), Finding
         resume_an_image(&office, &mut shop).await?;
         miss_changes(&mut office, &shop).await?;
         restore(&office, &shop).await?;
-        lose_a_grant(&office, &shop).await?;
+        lose_a_grant(&office, &mut shop).await?;
         recover(&mut office, &mut shop, seed).await?;
         shop.machine.crash()?;
         office.run.world.stop();
@@ -149,7 +168,7 @@ async fn defer(stock: &Namespace, key: &'static str) -> Result<Ticket, String> {
     }
 }
 
-async fn has_count(stock: &Namespace, key: &'static str, expected: Option<i64>) -> Result<(), String> {
+pub(super) async fn has_count(stock: &Namespace, key: &'static str, expected: Option<i64>) -> Result<(), String> {
     let count = until(async || stock.counter(key).get().await.map_err(text)).await?;
     check(count == expected, &format!("{key} is {count:?}, and not {expected:?}: a write is not in the books once"))
 }
@@ -281,6 +300,7 @@ async fn restore(office: &Office, shop: &Shop) -> Result<(), String> {
     let kept = book("saved").await?;
     let saved = Saved::take(&office.run.client).await?;
     let undone = book("restored").await?;
+    let newer = Saved::take(&office.run.client).await?;
     shop.machine.set_link(false);
     let ticket = defer(&stock, "restored").await?;
     until(async || saved.replace(&office.run.client).await).await?;
@@ -292,10 +312,39 @@ async fn restore(office: &Office, shop: &Shop) -> Result<(), String> {
     office.await_equal(shop).await?;
     drop(stock.batch().add("restored", 10).run_or_defer().await.map_err(text)?);
     office.await_equal(shop).await?;
-    has_count(&office.stock, "restored", Some(10)).await
+    has_count(&office.stock, "restored", Some(10)).await?;
+
+    // One write is run again at the shop, and one at the office.
+    let listed = stock.deferred().all().await.map_err(text)?;
+    stock.run_again(listed.iter().find(|write| write.ticket == undone).ok_or("no refusal")?).await.map_err(text)?;
+    let listed = office.stock.deferred().all().await.map_err(text)?;
+    let write = listed.iter().find(|write| write.ticket.number == ticket.number).ok_or("no copy of a refusal")?;
+    office.stock.run_again(write).await.map_err(text)?;
+    has_count(&office.stock, "restored", Some(12)).await?;
+    until(async || check(matches!(stock.fate(ticket).await, Ok(Some(Fate::Booked))), "a dismissal stays unknown"))
+        .await?;
+
+    // The first snapshot is older than the refusals. The other one has a write, which must not be run again then.
+    for (saved, refusals, when) in [
+        (&saved, 3, "after a second restore"),
+        (&newer, 2, "after a restore has brought back a write"),
+        (&saved, 3, "in the end"),
+    ] {
+        until(async || saved.replace(&office.run.client).await).await?;
+        for stock in [&office.stock, &stock] {
+            until(async || {
+                let listed = stock.deferred().all().await.map_err(text)?;
+                let replaced = listed.iter().filter(|write| write.refusal == Some(Refusal::Replaced)).count();
+                check(replaced == refusals, &format!("{when}, a list has {replaced} of {refusals} refusals"))
+            })
+            .await?;
+        }
+        office.await_equal(shop).await?;
+    }
+    Ok(())
 }
 
-async fn lose_a_grant(office: &Office, shop: &Shop) -> Result<(), String> {
+async fn lose_a_grant(office: &Office, shop: &mut Shop) -> Result<(), String> {
     shop.machine.set_link(false);
     let stock = shop.namespace("stock")?;
     let ticket = defer(&stock, "denied").await?;
@@ -314,6 +363,22 @@ async fn lose_a_grant(office: &Office, shop: &Shop) -> Result<(), String> {
     })
     .await?;
     office.run.admin.grant(site(), grant).await.map_err(text)?;
+
+    // The power and the link fail as soon as the shop serves the new copy.
+    let shown = stock.with_deferred();
+    let is_served = async {
+        while !matches!(timeout(Duration::from_millis(10), shown.get("first")).await, Ok(Ok(_))) {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(20 * NOTICE, is_served).await.map_err(|_| "a site does not serve a new grant")?;
+    shop.machine.set_link(false);
+    shop.machine.crash()?;
+    shop.machine.boot().await?;
+    let read = async || shown.get("first").await.map_err(text);
+    until(read).await.map_err(|why| format!("a site has lost its new copy: {why}"))?;
+
+    shop.machine.set_link(true);
     office.await_equal(shop).await?;
     is_refused(&stock, ticket, Refusal::Denied).await?;
     has_count(&office.stock, "denied", None).await
@@ -329,12 +394,20 @@ async fn recover(office: &mut Office, shop: &mut Shop, seed: u64) -> Result<(), 
     let has_it = async || Ok::<_, String>(stock.with_deferred().get("lost").await.map_err(text)?.is_some());
     until(async || check(has_it().await?, "a site stays with a node that is cut off")).await?;
     let carts = shop.namespace("carts")?;
+    renew_a_cart(shop).await?;
     let overtaken = write_in_vain(office, shop).await?;
+    // The mark of the survivor will cover writes that it has never had. That needs them all in one series.
+    let leaves_gap = seed.is_multiple_of(3);
+    let fails_after_sale = seed % 2 == 1 && !leaves_gap;
+    if fails_after_sale {
+        drop(stock.batch().add("recovered", 10).run_or_defer().await.map_err(text)?);
+        shop.machine.crash()?;
+        shop.machine.boot().await?;
+        until(async || has_it().await).await?;
+    }
     shop.machine.reach(&[1]);
     sleep(15 * NOTICE).await;
     check(has_it().await?, "a site has gone back to the state of a node that is cut off")?;
-    // The mark of the survivor then covers writes that it has never had.
-    let leaves_gap = seed.is_multiple_of(3);
     if leaves_gap {
         carts.batch().add_member("shop-1/later", "v").run().await.map_err(text)?;
         until(async || check(shop.waiting() == 0, "a member that is behind takes no writes of a site")).await?;
@@ -359,7 +432,7 @@ async fn recover(office: &mut Office, shop: &mut Shop, seed: u64) -> Result<(), 
     shop.machine.set_link(true);
     office.await_equal(shop).await?;
     check(!has_it().await?, "a site keeps a write that a recovery has lost")?;
-    has_count(&office.stock, "recovered", Some(4)).await?;
+    has_count(&office.stock, "recovered", Some(if fails_after_sale { 14 } else { 4 })).await?;
     is_refused(&stock, overtaken, Refusal::Changed).await?;
     let shown = contents(&stock.with_deferred(), &KeyRange::all()).await?;
     let shown = ["sign", "overtaken", "declined", "sold"].map(|key| shown.get(key).map(String::as_str));
@@ -367,11 +440,24 @@ async fn recover(office: &mut Office, shop: &mut Shop, seed: u64) -> Result<(), 
     if leaves_gap {
         let listed = carts.deferred().all().await.map_err(text)?;
         let unsure = listed.iter().filter(|write| write.refusal == Some(Refusal::MayHaveRun)).count();
-        return check(unsure == 3, &format!("writes of a site vanish in a recovery: it lists {unsure} of 3"));
+        return check(unsure == 6, &format!("writes of a site vanish in a recovery: it lists {unsure} of 6"));
     }
     has_count(&carts, "shop-1/items", Some(3)).await?;
+    let cart = contents(&carts, &KeyRange::key("shop-1/cart")).await?.remove("shop-1/cart");
+    check(cart.as_deref() == Some("abc"), &format!("second runs have left {cart:?} of a renewed cart"))?;
     let note = carts.get("shop-1/note").await.map_err(text)?.map(|note| note.value);
     check(note.as_deref() == Some(b"2"), &format!("second runs have left the note {note:?}"))
+}
+
+/// Fills a cart. Each of its first TTLs is over before the recovery, but was renewed in time.
+async fn renew_a_cart(shop: &Shop) -> Result<(), String> {
+    let carts = shop.namespace("carts")?;
+    for (item, seconds) in [("a", 30), ("b", 30), ("c", 3600)] {
+        let batch = carts.batch().add_member("shop-1/cart", item);
+        batch.expire("shop-1/cart", Duration::from_secs(seconds)).run().await.map_err(text)?;
+        until(async || check(shop.waiting() == 0, "two of three nodes take no writes of a site")).await?;
+    }
+    Ok(())
 }
 
 /// Writes with and without a link, to nodes that will be lost. Returns the ticket of a put that the office will overtake.
