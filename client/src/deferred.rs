@@ -6,7 +6,7 @@ use std::{
 };
 
 use duet_proto::{
-    Action, ActionResult, BatchResult, Error, NodeId, Op, Outcome, TypedAction,
+    Action, ActionResult, BatchResult, Condition, Error, NodeId, Op, Outcome, RequestOptions, TypedAction,
     deferred::{DeferredWrite, Fate, OutboxPage, OutboxRequest, Ticket},
     sites::{self, Series},
 };
@@ -236,9 +236,10 @@ impl Refusals {
 }
 
 /// Returns the batch of a write, with an id for each addition.
-fn repeatable(write: &DeferredWrite) -> Op {
+fn repeatable(write: &DeferredWrite, conditions: Vec<Condition>) -> Op {
     let mut intent = write.intent.clone();
     intent.otherwise.clear();
+    intent.conditions.extend(conditions);
     // The write of a site has another node in its ticket at the centre.
     let is_of_site = Series::of(write.ticket.number) > Series::default();
     let ticket = if is_of_site { Ticket { node: NodeId(0), ..write.ticket } } else { write.ticket };
@@ -358,6 +359,18 @@ impl Namespace {
     /// # Errors
     /// As [`Batch::run`]. `CompareFailed` if a condition of the write does not hold, and `InvalidRequest` if the write still waits.
     pub async fn run_again(&self, write: &DeferredWrite) -> Result<BatchResult, ClientError> {
+        self.run_again_if(write, Vec::new()).await
+    }
+
+    /// The same with further conditions, such as the versions that a user has looked at. In an eventual namespace, one replica decides these.
+    ///
+    /// # Errors
+    /// As [`Namespace::run_again`].
+    pub async fn run_again_if(
+        &self,
+        write: &DeferredWrite,
+        conditions: Vec<Condition>,
+    ) -> Result<BatchResult, ClientError> {
         let ticket = write.ticket;
         // This also shows that its node answers.
         let present = self.deferred_write(ticket).await?;
@@ -365,7 +378,9 @@ impl Namespace {
             let state = if present.is_some() { "still waits" } else { "has run, or was dismissed" };
             return Err(Error::InvalidRequest { why: format!("the write {ticket} {state}") }.into());
         };
-        let result = match self.call(repeatable(refused)).await? {
+        let compares_locally = refused.intent.conditions.is_empty() && !conditions.is_empty();
+        let options = RequestOptions { compares_locally, ..RequestOptions::default() };
+        let result = match self.handle.run_with(repeatable(refused, conditions), &options).await?.outcome {
             Outcome::Batch(result) => result,
             other => return Err(self.unexpected(&other)),
         };

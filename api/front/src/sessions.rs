@@ -95,12 +95,11 @@ struct UserConnection {
 impl LocalNode for UserConnection {
     fn answer(&self, request: Request, timeout: Duration) -> BoxFuture<'static, Response> {
         let UserConnection { host, client, to } = self.clone();
-        let answer = async move {
+        Box::pin(async move {
             let call = Call { request, route: Route::Node(to), timeout };
             let origin = client.as_deref().map_or(Origin::Monitor, |client| Origin::Client(client, Charge::Request));
-            host.call(origin, call).await
-        };
-        Box::pin(async move { answer.await.unwrap_or_else(Response::Error) })
+            host.call(origin, call).await.unwrap_or_else(Response::Error)
+        })
     }
 
     fn clock_steps(&self) -> duet_proto::ClockSteps {

@@ -1,7 +1,12 @@
 //! The parts that answers have in common.
 
+use std::{
+    fmt::{self, Display},
+    io::{Cursor, Write},
+};
+
 use axum::{
-    http::{HeaderName, HeaderValue, StatusCode, header},
+    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
@@ -96,25 +101,38 @@ pub(crate) fn document(document: impl Serialize) -> Answer {
     Ok(([(header::CONTENT_TYPE, "application/json")], text).into_response())
 }
 
-pub(crate) fn etag(stamp: Stamp) -> String {
-    format!("\"{stamp}\"")
+pub(crate) fn etag(stamp: Stamp) -> impl Display {
+    fmt::from_fn(move |f| write!(f, "\"{stamp}\""))
+}
+
+/// Adds a header of up to 64 bytes. Its text grows on the stack, where a string would move several times.
+pub(crate) fn add_header(headers: &mut HeaderMap, name: HeaderName, value: impl Display) {
+    let mut text = Cursor::new([0; 64]);
+    if write!(text, "{value}").is_ok()
+        && let Ok(value) = HeaderValue::from_bytes(&text.get_ref()[..text.position() as usize])
+    {
+        headers.insert(name, value);
+    }
 }
 
 /// Returns an answer with the version and the attributes of a value in its headers.
 pub(crate) fn versioned(namespace: &Namespace, stamp: Stamp, known: Attributes, answer: impl IntoResponse) -> Answer {
-    let lease = known.expiry.and_then(|expiry| expiry.lease());
-    let headers: [(_, Option<HeaderValue>); _] = [
-        (header::ETAG, etag(stamp).try_into().ok()),
-        (const { HeaderName::from_static("duet-written-ms") }, Some(namespace.written_ms(stamp).into())),
-        (EXPIRES, expires_ms(known).map(Into::into)),
-        (const { HeaderName::from_static("duet-revision") }, known.revisions.map(|it| it.changed.into())),
-        (const { HeaderName::from_static("duet-writes") }, known.revisions.map(|it| it.writes.into())),
-        (const { HeaderName::from_static("duet-lease") }, lease.and_then(|id| id.to_string().try_into().ok())),
-    ];
     let mut response = answer.into_response();
+    let headers = response.headers_mut();
     // With the session and the headers for browsers, the map then needs to grow only once.
-    response.headers_mut().reserve(10);
-    response.headers_mut().extend(headers.into_iter().filter_map(|(name, value)| Some((name, value?))));
+    headers.reserve(12);
+    add_header(headers, header::ETAG, etag(stamp));
+    add_header(headers, const { HeaderName::from_static("duet-written-ms") }, namespace.written_ms(stamp));
+    if let Some(expires_ms) = expires_ms(known) {
+        add_header(headers, EXPIRES, expires_ms);
+    }
+    if let Some(revisions) = known.revisions {
+        add_header(headers, const { HeaderName::from_static("duet-revision") }, revisions.changed);
+        add_header(headers, const { HeaderName::from_static("duet-writes") }, revisions.writes);
+    }
+    if let Some(lease) = known.expiry.and_then(|expiry| expiry.lease()) {
+        add_header(headers, const { HeaderName::from_static("duet-lease") }, lease);
+    }
     Ok(response)
 }
 

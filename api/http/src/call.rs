@@ -1,6 +1,7 @@
 //! A request whose user is known: its path, parameters, session and body.
 
 use std::{
+    borrow::Cow,
     collections::BTreeMap,
     fmt::Display,
     str::FromStr,
@@ -26,6 +27,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::{
     ServingNode, User,
+    answer::add_header,
     body::{self, Content},
     idempotency,
     parameters::is_header,
@@ -71,6 +73,7 @@ impl Call {
         route: &Route,
         user: User,
         users: Arc<Users>,
+        last_conflicts: Arc<LastConflicts>,
         request: Request,
     ) -> Result<Call, Problem> {
         let (head, body) = request.into_parts();
@@ -113,7 +116,6 @@ impl Call {
                 Vec::from_iter(known()).join(", ")
             )));
         }
-        let last_conflicts = head.extensions.get().cloned().unwrap_or_default();
         Ok(Call {
             user,
             users,
@@ -134,12 +136,12 @@ impl Call {
         }
         if let Some(node) = self.node() {
             let now_ms = node.now_ms();
-            headers.insert(session::TIME, now_ms.into());
+            add_header(headers, session::TIME, now_ms);
             if let Some(session) = self.session.get().filter(|_| headers.contains_key(crate::answer::EXPIRES)) {
                 let date_ms = session.namespace.routing().cluster.clock_steps().date_of(now_ms);
-                headers.insert(const { HeaderName::from_static("duet-date-ms") }, date_ms.into());
+                add_header(headers, const { HeaderName::from_static("duet-date-ms") }, date_ms);
             }
-            headers.insert(proxies::NODE, node.id().0.into());
+            add_header(headers, proxies::NODE, node.id().0);
         }
     }
 
@@ -325,5 +327,5 @@ pub(crate) fn lists_tag(tags: &str, tag: &str) -> bool {
 }
 
 pub(crate) fn decode(text: &str) -> Bytes {
-    percent_decode_str(text).collect()
+    Cow::from(percent_decode_str(text)).into_owned().into()
 }

@@ -10,14 +10,14 @@
 //!
 //! With the true position, the namespace notices when it may have forgotten an answer. Without it, a late retry runs again.
 
-use axum::http::{HeaderName, HeaderValue};
+use axum::http::{HeaderMap, HeaderName};
 use duet_client::{CallOptions, ClientError, Consistency, Epoch, Error, Mode, Namespace, NamespaceId};
 use duet_proto::{
     Op, Outcome, RequestOptions, SessionId, TypedAction, WayInBug, WriteId, deferred::Defer, idempotency,
 };
 use duet_routing::{Position, Routed};
 
-use crate::{call::Call, problem::Problem};
+use crate::{answer::add_header, call::Call, problem::Problem};
 
 pub(crate) const KEY: HeaderName = HeaderName::from_static("idempotency-key");
 pub(crate) const ATTEMPT: HeaderName = HeaderName::from_static("duet-attempt");
@@ -26,10 +26,11 @@ const KEY_BYTES: usize = 255;
 /// How often a write is sent again with a newer position.
 const ROUNDS: usize = 8;
 
-/// Returns the header from which a client makes `Duet-Attempt`. An eventual namespace has none.
-pub(crate) fn position_header(Position { id, mode, epoch, index }: Position) -> Option<(HeaderName, HeaderValue)> {
-    let text = (mode == Mode::Strong).then(|| format!("{}.{}.{index}", id.0, epoch.0))?;
-    Some((POSITION, text.try_into().ok()?))
+/// Adds the header from which a client makes `Duet-Attempt`. An eventual namespace has none.
+pub(crate) fn add_position(headers: &mut HeaderMap, Position { id, mode, epoch, index }: Position) {
+    if mode == Mode::Strong {
+        add_header(headers, POSITION, format_args!("{}.{}.{index}", id.0, epoch.0));
+    }
 }
 
 /// Returns the namespace and the number in `Duet-Attempt`, still without a session.

@@ -22,6 +22,7 @@ mod node;
 mod openapi;
 mod origin;
 mod parameters;
+mod paths;
 mod problem;
 mod proxies;
 mod resources;

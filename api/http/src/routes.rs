@@ -26,8 +26,13 @@ const RANGE: &str = "prefix from to";
 
 macro_rules! route {
     ($method:ident $path:literal, $handler:path, $summary:literal) => {
-        Route::new(Method::$method, $path, Handler::ForUsers(|call| Box::pin($handler(call))), $summary)
+        Route::new(Method::$method, $path, Handler::ForUsers(|call| boxed(|| $handler(call))), $summary)
     };
+}
+
+/// Builds a future in its box. It has kilobytes, which `Box::pin` would copy there.
+fn boxed<'a, F: Future<Output = Answer> + Send + 'a>(future: impl FnOnce() -> F) -> BoxFuture<'a, Answer> {
+    Box::<F>::into_pin(Box::write(Box::new_uninit(), future()))
 }
 
 #[rustfmt::skip]
@@ -139,7 +144,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(GET "/v1/ns/{namespace}/refusals", deferred::refusals, "Waits for the next refused writes")
         .takes(&["since wait"]).answers(StatusCode::OK, &[json::<deferred::Refusals>()]),
     route!(POST "/v1/ns/{namespace}/deferred/{ticket}", deferred::run_again, "Runs a refused write on the present values, and dismisses it")
-        .takes(&["Duet-Session"]).answers(StatusCode::NO_CONTENT, &[Version]),
+        .takes(&["Duet-Session"]).body(json::<batch::Conditions>()).answers(StatusCode::NO_CONTENT, &[Version]),
     route!(DELETE "/v1/ns/{namespace}/deferred/{ticket}", deferred::dismiss, "Removes a refused write from the list"),
 
     // Leases and locks. A repetition does no harm, with or without a key.

@@ -1,53 +1,28 @@
 //! The way of a request to its handler.
 
-use std::{
-    fmt,
-    sync::{Arc, LazyLock},
-};
+use std::{fmt, sync::Arc};
 
 use axum::{
-    Extension, Router,
+    Extension,
     body::{Body, HttpBody},
     extract::Request,
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
-    routing::{MethodFilter, on},
 };
 use duet_proto::limits::COUNTED_ANSWER;
 use futures::{FutureExt, TryStreamExt};
-use tower_service::Service as _;
 
 use crate::{
     Authenticator,
     answer::Answer,
     call::Call,
-    openapi, origin,
+    openapi, origin, paths,
     problem::Problem,
     proxies,
     resources::conflicts::LastConflicts,
-    routes::{HEALTH, Handler, LOGIN, READY, ROUTES, Route},
+    routes::{HEALTH, Handler, LOGIN, READY, Route},
     users::Users,
 };
-
-static ROUTER: LazyLock<Router> = LazyLock::new(|| {
-    let mut router = Router::new();
-    for route in ROUTES {
-        let Ok(method) = MethodFilter::try_from(route.method.clone()) else { continue };
-        let handler = on(method, move |Extension(users), request| run(route, users, request));
-        router = match route.path.strip_suffix("{key}") {
-            Some(path) => router.route(path, handler.clone()).route(&format!("{path}{{*key}}"), handler),
-            None => router.route(route.path, handler),
-        };
-    }
-    let refuse = |status, why: &'static str| move || std::future::ready(Problem::new(status, "no_route", why));
-    router
-        .fallback(refuse(StatusCode::NOT_FOUND, "there is no such route; /v1/openapi.json lists them all"))
-        .method_not_allowed_fallback(refuse(
-            StatusCode::METHOD_NOT_ALLOWED,
-            "this route takes only the methods in the header Allow",
-        ))
-        .with_state(())
-});
 
 /// The mark of an error that came after the whole request.
 #[derive(Clone, Copy)]
@@ -76,8 +51,6 @@ impl Service {
 
     /// Answers a request.
     pub async fn answer(&self, mut request: Request) -> Response {
-        request.extensions_mut().insert(self.users.clone());
-        request.extensions_mut().insert(self.last_conflicts.clone());
         let has_body = !request.body().is_end_stream();
         let is_browser = request.headers().contains_key("sec-fetch-site");
         // The address of the client gives these requests no right. A load balancer checks health with any `Host`.
@@ -86,7 +59,10 @@ impl Service {
         let checked =
             origin::check(&request, self.has_tls, has_secret).and_then(|()| proxies::restore_method(&mut request));
         let mut response = match checked {
-            Ok(()) => ROUTER.clone().call(request).await.into_response(),
+            Ok(()) => match paths::route(request.method(), request.uri().path()) {
+                Ok(route) => self.run(route, request).await.into_response(),
+                Err(refusal) => refusal.into_response(),
+            },
             Err(problem) => problem.into_response(),
         };
         // wget and Java send a password only on request. A browser would ask its user for one, and keep it.
@@ -100,37 +76,38 @@ impl Service {
         origin::protect(response.headers_mut());
         response
     }
+
+    async fn run(&self, route: &Route, request: Request) -> Answer {
+        let users = &self.users;
+        let handler = match route.handler {
+            Handler::Document => {
+                return Ok(([(header::CONTENT_TYPE, "application/json")], openapi::TEXT.as_str()).into_response());
+            }
+            Handler::Login => return Box::pin(users.log_in(request.into_body())).await,
+            Handler::Probe { needs_majority } => return proxies::probe(users.authenticator.node(), needs_majority),
+            Handler::ForUsers(handler) => handler,
+        };
+        let user = users.user(request.headers()).await?;
+        let call = Call::read(route, user, users.clone(), self.last_conflicts.clone(), request).await?;
+        let mut answer = match proxies::check_node(&call) {
+            Ok(()) => handler(&call).await,
+            Err(problem) => Err(problem),
+        };
+        if let Ok(response) = &mut answer
+            && response.status().is_success()
+        {
+            *response.status_mut() = route.status;
+        }
+        let mut response = answer.map_err(|problem| (Extension(BodyWasRead), problem)).into_response();
+        call.add_session(response.headers_mut());
+        Ok(response.map(|body| counted(&call, body)))
+    }
 }
 
 impl fmt::Debug for Service {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Service").finish_non_exhaustive()
     }
-}
-
-async fn run(route: &'static Route, users: Arc<Users>, request: Request) -> Answer {
-    let handler = match route.handler {
-        Handler::Document => {
-            return Ok(([(header::CONTENT_TYPE, "application/json")], openapi::TEXT.as_str()).into_response());
-        }
-        Handler::Login => return users.log_in(request.into_body()).await,
-        Handler::Probe { needs_majority } => return proxies::probe(users.authenticator.node(), needs_majority),
-        Handler::ForUsers(handler) => handler,
-    };
-    let user = users.user(request.headers()).await?;
-    let call = Call::read(route, user, users, request).await?;
-    let mut answer = match proxies::check_node(&call) {
-        Ok(()) => handler(&call).await,
-        Err(problem) => Err(problem),
-    };
-    if let Ok(response) = &mut answer
-        && response.status().is_success()
-    {
-        *response.status_mut() = route.status;
-    }
-    let mut response = answer.map_err(|problem| (Extension(BodyWasRead), problem)).into_response();
-    call.add_session(response.headers_mut());
-    Ok(response.map(|body| counted(&call, body)))
 }
 
 /// Lets a large body count for the node's budget of memory, until the connection has sent it.

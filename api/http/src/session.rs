@@ -83,8 +83,8 @@ impl Session {
         let Some(position) = handle.position() else { return false };
         let mut text = handle.session_token().to_string();
         text.extend(self.foreign.iter().map(|token| format!(",{token}")));
-        headers.extend(text.try_into().map(|text| (HEADER, text)));
-        headers.extend(idempotency::position_header(position));
+        headers.extend(HeaderValue::from_str(&text).map(|text| (HEADER, text)));
+        idempotency::add_position(headers, position);
 
         let age = self.namespace.age();
         if age != Age::Current {

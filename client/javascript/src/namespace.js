@@ -549,10 +549,12 @@ export class Namespace {
   /**
    * Runs a refused write on the present values, and dismisses it. If a condition fails, it throws `compare_failed`.
    * @param {string} ticket
-   * @param {CallOptions} options
+   * @param {CallOptions & { conditions?: Condition[] }} options `conditions` must hold beside those of the write.
    */
   async runAgain(ticket, options = {}) {
-    await this.#requests.send("POST", ticketRoute(ticket), check.options(options, CALL));
+    const { conditions = [], ...call } = check.options(options, { ...CALL, conditions: check.that("an array", Array.isArray) });
+    const body = conditions.length > 0 ? new CheckedBatch(this.#requests.session, conditions, [], []).conditions : undefined;
+    await this.#requests.send("POST", ticketRoute(ticket), call, { body });
   }
 
   /**

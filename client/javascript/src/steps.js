@@ -53,6 +53,9 @@ const STEPS = {
   expire: { required: { key, ttl } },
 };
 
+/** @param {Item[]} items */
+const documents = (items) => items.map(({ kind, fields }) => ({ [kind]: fields }));
+
 /** A batch that is ready to be sent. */
 export class CheckedBatch {
   #conditions;
@@ -73,9 +76,12 @@ export class CheckedBatch {
   }
 
   get body() {
-    /** @param {Item[]} items */
-    const documents = (items) => items.map(({ kind, fields }) => ({ [kind]: fields }));
     return encodeJson({ if: documents(this.#conditions), then: documents(this.#then), else: documents(this.#otherwise) });
+  }
+
+  /** The body of a request that takes only conditions. */
+  get conditions() {
+    return encodeJson({ if: documents(this.#conditions) });
   }
 
   /** @returns {Effect | undefined} */

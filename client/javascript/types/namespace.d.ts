@@ -308,9 +308,11 @@ export declare class Namespace {
     /**
      * Runs a refused write on the present values, and dismisses it. If a condition fails, it throws `compare_failed`.
      * @param {string} ticket
-     * @param {CallOptions} options
+     * @param {CallOptions & { conditions?: Condition[] }} options `conditions` must hold beside those of the write.
      */
-    runAgain(ticket: string, options?: CallOptions): Promise<void>;
+    runAgain(ticket: string, options?: CallOptions & {
+        conditions?: Condition[];
+    }): Promise<void>;
     /**
      * Removes a refused write from the list.
      * @param {string} ticket

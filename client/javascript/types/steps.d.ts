@@ -22,6 +22,8 @@ export declare class CheckedBatch {
      */
     constructor(session: Session, conditions: Condition[], then: Step[], otherwise: Step[]);
     get body(): string;
+    /** The body of a request that takes only conditions. */
+    get conditions(): string;
     /** @returns {Effect | undefined} */
     get effect(): Effect | undefined;
 }

@@ -29,6 +29,20 @@ pub(crate) struct Batch {
     otherwise: Vec<Step>,
 }
 
+/// Further conditions of a write.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Conditions {
+    #[serde(default, rename = "if", deserialize_with = "bounded")]
+    conditions: Vec<Predicate>,
+}
+
+impl Conditions {
+    pub(super) fn of(call: &Call) -> Result<Vec<Condition>, Problem> {
+        call.body.json::<Conditions>()?.conditions.into_iter().map(condition).collect()
+    }
+}
+
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 enum Predicate {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
-use super::lists;
+use super::{batch::Conditions, lists};
 use crate::{
     answer::{Answer, document, done, written},
     call::Call,
@@ -194,9 +194,10 @@ pub(crate) async fn refusals(call: &Call) -> Answer {
 }
 
 pub(crate) async fn run_again(call: &Call) -> Answer {
-    match call.namespace()?.run_again(&find(call).await?).await {
+    let conditions = Conditions::of(call)?;
+    match call.namespace()?.run_again_if(&find(call).await?, conditions).await {
         Err(error @ duet_client::ClientError::Cluster(duet_client::Error::CompareFailed { .. })) => {
-            let detail = "the condition of the write does not hold, so it stays listed as refused";
+            let detail = "a condition of the write does not hold, so it stays listed as refused";
             Err(Problem::new(StatusCode::PRECONDITION_FAILED, error.code(), detail))
         }
         done => written(call.namespace()?, done?.stamp),

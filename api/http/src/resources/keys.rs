@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use axum::http::{
-    StatusCode,
-    header::{IF_MATCH, IF_NONE_MATCH},
+use axum::{
+    body::Body,
+    http::{
+        HeaderValue, StatusCode,
+        header::{CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH},
+    },
 };
 use bytes::Bytes;
 use duet_client::{ActionResult, Change, Check, Element, Error, Expect, Expiry, KeyRange, Mode, Stamp};
@@ -25,15 +28,17 @@ use crate::{
 pub(crate) async fn get(call: &Call) -> Answer {
     let read = call.batch(vec![Action::get(call.key()?)]).await?;
     let (entry, attributes) = first(read.results.first()).ok_or_else(|| Problem::not_found("plain key"))?;
-    let tag = etag(entry.stamp);
-    if call.header(&IF_MATCH)?.is_some_and(|tags| !lists_tag(&tags, &tag)) {
+    let tag = || etag(entry.stamp).to_string();
+    if call.header(&IF_MATCH)?.is_some_and(|tags| !lists_tag(&tags, &tag())) {
         return Err(Error::CompareFailed { found: Some(entry.stamp) }.into());
     }
     // A waiting write changes the value, but gives it no new version.
-    if call.has_cached(&tag)? && entry.stamp != Stamp::default() {
+    if call.headers.contains_key(IF_NONE_MATCH) && call.has_cached(&tag())? && entry.stamp != Stamp::default() {
         return versioned(call.namespace()?, entry.stamp, attributes, StatusCode::NOT_MODIFIED);
     }
-    versioned(call.namespace()?, entry.stamp, attributes, entry.value)
+    let mut response = versioned(call.namespace()?, entry.stamp, attributes, Body::from(entry.value))?;
+    response.headers_mut().insert(CONTENT_TYPE, const { HeaderValue::from_static("application/octet-stream") });
+    Ok(response)
 }
 
 pub(crate) async fn put(call: &Call) -> Answer {
