@@ -32,6 +32,17 @@ run(async (openTab) => {
   await user.press("Run again");
   await user.sees(/Refusedmine.*Nowtheirs/s, "dialog");
   await look(page, "run-again");
+
+  // Another client writes while the request is under way.
+  const overtake = (route) => (duet("put stock note latest"), route.fallback());
+  await page.route(/\/deferred\/\d/, overtake, { times: 1 });
+  await user.press("Run it on the present values");
+  await user.sees(/Nowlatest.*value has just changed/s, "dialog");
+  await look(page, "overtaken");
+
+  // A value that has appeared in the open dialog needs a look first.
+  assert.equal(await page.getByText("Run it on the present values").getAttribute("aria-disabled"), "true");
+  await user.press("I have seen it");
   await user.finish("Run it on the present values");
   await user.misses("put note");
   await user.press("Dismiss");

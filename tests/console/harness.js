@@ -38,6 +38,9 @@ async function control(verb, node) {
   assert.equal((await answers.next()).value, "done");
 }
 
+/** The requests without an answer. Some tests cause them, so they only explain a failure. */
+const failed = [];
+
 /** Opens a tab. It notes each error of a script, each violation of the content policy, and each request to another server. */
 async function openTab(browser, origin, faults) {
   const context = await browser.newContext({ viewport: DESK, ignoreHTTPSErrors: true, permissions: ["clipboard-read", "clipboard-write"] });
@@ -47,6 +50,7 @@ async function openTab(browser, origin, faults) {
   page.on("dialog", (dialog) => faults.push(`a dialog: ${dialog.message()}`));
   page.on("console", (line) => /Content Security|Trusted/.test(line.text()) && faults.push(line.text()));
   page.on("request", (request) => request.url().startsWith(`${origin}/`) || faults.push(`a request for ${request.url()}`));
+  page.on("requestfailed", (request) => failed.push(`${request.url()}: ${request.failure().errorText}`));
   if (process.env.DUET_PAGE) await page.route(/(?<!duet)\/\w+\.(js|css)$/, (route) => route.fulfill({ path: path.join(process.env.DUET_PAGE, path.basename(route.request().url())) }));
   return page;
 }
@@ -75,7 +79,7 @@ async function run(test) {
     await test(async (origin) => pages[pages.push(await openTab(browser, origin, faults)) - 1]);
     assert.deepEqual(faults, []);
   } catch (error) {
-    console.error(error, faults, "\nThe page says:\n", await pages.at(-1)?.innerText("body"));
+    console.error(error, faults, failed.slice(-5), "\nThe page says:\n", await pages.at(-1)?.innerText("body"));
     process.exitCode = 1;
   }
   await browser.close();

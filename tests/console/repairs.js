@@ -50,6 +50,9 @@ async function putValuesBack(page, user) {
   await page.getByText("Put back").click();
   await user.sees(/Earlier.*right.*Now.*wrong/s, "dialog");
   await look(page, "put-back");
+  duet("put shop price worse");
+  await user.sees("Nowworse", "dialog");
+  await user.press("I have seen it");
   await user.finish("Put it back");
   assert.equal(record("price").value, "right");
 
@@ -67,6 +70,25 @@ async function putValuesBack(page, user) {
   await page.getByText("Put back").click();
   await user.finish("Put it back");
   assert.equal(record("price").value, "right");
+}
+
+async function putStatesBack(page, user) {
+  for (const command of ["add shop visits 5", "map set shop cart tea 1", "map set shop cart milk 2"]) duet(command);
+  duet("put shop moment now");
+  const { revision } = JSON.parse(duet("get shop moment --details --json"));
+  for (const command of ["put shop visits 999 --counter", "map set shop cart tea 7", "map set shop cart cake 3", "set add shop tags blue"]) duet(command);
+
+  await user.follow("Keys");
+  for (const [key, type, shown] of [["visits", "counter", /Earlier5Now999/], ["cart", "map", /cakeEarlierNo valueNow3teaEarlier1Now7/], ["tags", "set", /EarlierNo valueNowblue/]]) {
+    await user.follow(`${key} ${type}`);
+    await user.press("An earlier state");
+    await user.type(/^Moment/, String(revision));
+    await user.press("Compare");
+    await user.sees(shown, "dialog");
+    if (type === "map") await look(page, "earlier-state");
+    await user.finish("Put it back");
+  }
+  assert.deepEqual(["get shop visits", "get shop cart", "set list shop tags"].map((command) => duet(command)), ["5\n", "milk\t2\ntea\t1\n", "red\n"]);
 }
 
 async function search(page, user) {
@@ -117,5 +139,5 @@ run(async (openTab) => {
   assert.ok(duet("status --brief").includes(await page.innerText(".first .state")));
   await user.follow("shop");
   await user.follow("Keys");
-  for (const task of [setTtls, keepTheTtlOfASet, putValuesBack, search, seeWhatAUserReaches]) await task(page, user);
+  for (const task of [setTtls, keepTheTtlOfASet, putValuesBack, putStatesBack, search, seeWhatAUserReaches]) await task(page, user);
 });

@@ -30,7 +30,7 @@ export function conflictsPage({ name }) {
   function decide(conflict, putsBack) {
     const { key, loser } = conflict;
     const place = { key, type: loser.entry.type, name: loser.entry.name };
-    const present = followPresent(name, place);
+    const present = followPresent(name, place, putsBack);
     const body = () => [h("p", h("code", excerpt(key))), h("div.grid", side("Lost", loser), present.view())];
     const common = { isWide: true, body, closed: () => (present.stop(), list.refresh()) };
     if (!putsBack) {
@@ -38,10 +38,10 @@ export function conflictsPage({ name }) {
       return ask({ ...common, title: "Give the lost write up?", action: "Dismiss it for good", danger: true, run });
     }
 
-    // The write replaces only the value that the user sees now, also if it is repeated.
+    // The write replaces only the value that the user has seen, also if it is repeated.
     let seen;
     const run = async (_, form) => {
-      if (!form.isInDoubt) seen = present.now();
+      if (!form.isInDoubt) seen = present.seen();
       const unchanged = seen.value === null ? { ifAbsent: true } : seen.version === NO_VERSION ? {} : { ifVersion: seen.version };
       await duet.namespace(name).putBack(conflict, unchanged).catch((error) => {
         throw error.code === "compare_failed" ? new Error("the key has just changed again, so nothing was written") : error;
@@ -49,7 +49,7 @@ export function conflictsPage({ name }) {
       return "The write is back.";
     };
     const hasHappened = async () => isSame((await presentAt(name, place)).value, loser.deleted ? null : loser.entry.value);
-    ask({ ...common, title: "Put the lost write back?", action: "Put it back", isReady: () => present.now() !== null, run, hasHappened });
+    ask({ ...common, title: "Put the lost write back?", action: "Put it back", isReady: present.isReady, run, hasHappened });
   }
 
   /** @param {Conflict} conflict */

@@ -5,8 +5,8 @@ import { ask } from "./dialog.js";
 import { h } from "./dom.js";
 import { data } from "./duet/encoding.js";
 import { address, card, command, failure, state, waiting } from "./parts.js";
-import { followPresent, presentAt, titled } from "./present.js";
-import { excerpt, isSame } from "./values.js";
+import { asShown, followPresent, titled } from "./present.js";
+import { excerpt } from "./values.js";
 import { count, counted, moment, nodes, sentence } from "./words.js";
 
 const SHOWN = 50;
@@ -25,23 +25,30 @@ export function deferredPage({ name }) {
   });
 
   /** Asks for a decision, with each step beside the present value. */
-  function decide({ ticket, then: steps }, runsAgain) {
-    const compared = steps.slice(0, STEPS).map((step) => [step, followPresent(name, placeOf(step))]);
+  function decide({ ticket, if: own, then: steps, else: otherwise = [], else_ran }, runsAgain) {
+    const compared = steps.slice(0, STEPS).map((step) => [step, followPresent(name, placeOf(step), runsAgain && !("add" in step))]);
     const pair = ([step, present]) => [h("p", h("code", describe(step))), h("div.grid", written(step), present.view())];
-    const body = () => [compared.map(pair), steps.length > STEPS && h("p.quiet", `It has ${counted(steps.length - STEPS, "further step")}.`)];
+    const listed = (title, items) => items.length > 0 && [h("p", title), h("ul.lines", items.slice(0, STEPS).map((one) => h("li", h("code", describe(one)))))];
+    const body = () => [
+      listed("It runs only if:", own),
+      compared.map(pair),
+      steps.length > STEPS && h("p.quiet", `It has ${counted(steps.length - STEPS, "further step")}.`),
+      else_ran && listed("These steps have run instead, and stay:", otherwise),
+    ];
     const closed = () => (compared.forEach(([, present]) => present.stop()), list.refresh());
     const hasHappened = async () => (await duet.namespace(name).deferredWrite(ticket)) === null;
-    const isAsShown = async ([step, present]) => "add" in step || present.hasFailed() || isSame(present.now()?.value, (await presentAt(name, placeOf(step))).value);
     const runAgain = async (_, form) => {
-      if (!form.isInDoubt && (await Promise.all(compared.map(isAsShown))).includes(false)) throw new Error("a value has just changed, so nothing was written; look at it again");
-      await duet.namespace(name).runAgain(ticket).catch((error) => {
-        throw error.code === "compare_failed" ? new Error("its condition does not hold, so nothing was written") : error;
+      const conditions = compared.flatMap(([step, present]) => ("add" in step ? [] : asShown(placeOf(step), present.seen())));
+      await duet.namespace(name).runAgain(ticket, { conditions }).catch((error) => {
+        if (error.code !== "compare_failed") throw error;
+        if (form.isInDoubt) throw new Error("a value has changed, perhaps by the first attempt; look at it again");
+        throw new Error(`${own.length > 0 ? "its condition does not hold, or " : ""}a value has just changed, so nothing was written; look at it again`);
       });
       return "The write has run.";
     };
     const dismiss = async () => (await duet.namespace(name).dismissDeferred(ticket), "Dismissed.");
     const question = runsAgain
-      ? { title: `Run ${ticket} again?`, action: "Run it on the present values", run: runAgain, isReady: () => compared.every(([, present]) => present.now() || present.hasFailed()) }
+      ? { title: `Run ${ticket} again?`, action: "Run it on the present values", run: runAgain, isReady: () => compared.every(([, present]) => present.isReady() || (!present.seen() && present.hasFailed())) }
       : { title: `Give ${ticket} up?`, action: "Dismiss it for good", danger: true, run: dismiss };
     ask({ ...question, isWide: true, body, closed, hasHappened });
   }
@@ -104,7 +111,7 @@ function written(step) {
 function describe(step) {
   const [[name, { key = "", ...fields }]] = Object.entries(step);
   const shown = (value) => (typeof value === "number" || typeof value === "boolean" ? String(value) : excerpt(data(value)));
-  return [`${name} ${shown(key)}`, ...Object.entries(fields).map(([field, value]) => `${field} ${shown(value)}`)].join(", ");
+  return [`${name.replaceAll("_", " ")} ${shown(key)}`, ...Object.entries(fields).map(([field, value]) => `${field} ${shown(value)}`)].join(", ");
 }
 
 function summary({ waiting, refused }) {

@@ -9,6 +9,7 @@ import { pastPane } from "./past.js";
 import { presentAt } from "./present.js";
 import { TTL_HINT, changeTtl, ttlOf, wholeTtl } from "./ttl.js";
 import { typedPane } from "./typed.js";
+import { undoTyped } from "./undo.js";
 import { NO_VERSION, change, createTyped, isSameEntry, isWritten, read, unescaped } from "./values.js";
 import { count, indented, isJson, moment, size, span } from "./words.js";
 
@@ -146,7 +147,10 @@ export function entryPane(namespace, key, prefix, changed) {
     const ends = ["Expires", now.expiresMs && `in ${span(Math.max(0, now.expiresMs - Date.now()))}`];
     const ttl = h("button", { key: "ttl", onclick: () => changeTtl(namespace, key, now, () => live.refresh()) }, "TTL");
     if (now.kind === "absent") return [h("p.quiet", "The key has no value."), past.view(now, about)];
-    if (now.kind !== "value") return [h("div.row", ttl), facts(["Type", now.types.join(" and ")], ends)];
+    if (now.kind !== "value") {
+      const undo = about.details.history?.kept && h("button", { key: "undo", onclick: () => undoTyped(namespace, key, () => (live.refresh(), changed(key))) }, "An earlier state");
+      return [h("div.row", ttl, undo), facts(["Type", now.types.join(" and ")], ends)];
+    }
     if (isLock(key, now.lease)) {
       const notice = h("p.notice", "This key holds the lock ", h("bdi.mono", key.slice(0, key.lastIndexOf("/"))), ", or waits for it. It ends with its lease.");
       return [notice, value(now, "The value", asStored), facts(["Written", moment(now.writtenMs)], ["Lease", now.lease])];

@@ -5,9 +5,9 @@ import { call, duet } from "./api.js";
 import { ask } from "./dialog.js";
 import { h, redraw } from "./dom.js";
 import { command, failure } from "./parts.js";
-import { titled } from "./present.js";
+import { followPresent, titled } from "./present.js";
 import { TTL_HINT, ttlOf, wholeTtl } from "./ttl.js";
-import { change, earlier, isWritten, lastValue } from "./values.js";
+import { change, earlier, isWritten, lastValue, unescaped } from "./values.js";
 import { moment } from "./words.js";
 
 /** @import { Entry } from "../../../client/javascript/src/index.js" */
@@ -61,29 +61,27 @@ export function pastPane(namespace, key, showValue, changed) {
     redraw(error ? undefined : "#past");
   }
 
-  /**
-   * @param {Version} old
-   * @param {Version} now
-   */
-  function putBack(old, now) {
-    const edit = { key, base: now.entry, text: "", escaped: false, content: old.entry?.value };
+  /** @param {Version} old */
+  function putBack(old) {
+    const present = followPresent(namespace, { key: unescaped(key) }, true);
+    const isAbsent = () => present.seen()?.value === null;
+    const edit = { key, text: "", escaped: false, content: old.entry?.value };
     /** @param {Record<string, string>} values */
     const run = async ({ ttl }) => {
-      if (!(await change(duet.namespace(namespace), { ...edit, ttl: ttlOf(ttl) }))) throw new Error("the key was changed meanwhile; nothing was saved");
+      const isSaved = await change(duet.namespace(namespace), { ...edit, base: present.seen()?.entry ?? undefined, ttl: isAbsent() ? ttlOf(ttl) : undefined });
+      if (!isSaved) throw new Error("the key was changed meanwhile; nothing was saved");
       return "The value is back.";
     };
     ask({
       title: "Put this value back?",
       action: "Put it back",
       isWide: true,
-      values: { ttl: now.entry ? "" : wholeTtl(old.entry ?? {}) },
-      body: (form) => [
-        h("div.grid", titled("Earlier", old.entry?.value ?? null, moment(old.writtenMs)), titled("Now", now.entry?.value ?? null)),
-        !now.entry && form.text("ttl", "TTL", { hint: TTL_HINT }),
-      ],
+      values: { ttl: wholeTtl(old.entry ?? {}) },
+      body: (form) => [h("div.grid", titled("Earlier", old.entry?.value ?? null, moment(old.writtenMs)), present.view()), isAbsent() && form.text("ttl", "TTL", { hint: TTL_HINT })],
+      isReady: present.isReady,
       run,
       hasHappened: () => isWritten(duet.namespace(namespace), edit),
-      closed: changed,
+      closed: () => (present.stop(), changed()),
     });
   }
 
@@ -108,7 +106,7 @@ export function pastPane(namespace, key, showValue, changed) {
         { key: one.version },
         h("p.quiet", `${moment(one.writtenMs)} · revision\u00a0${one.revision}`),
         showValue(one, `Revision ${one.revision}`),
-        one.version !== now.version && h("button.small", { onclick: () => putBack(one, now), "aria-label": `Put back revision ${one.revision}` }, "Put back"),
+        one.version !== now.version && h("button.small", { onclick: () => putBack(one), "aria-label": `Put back revision ${one.revision}` }, "Put back"),
       );
     return [
       h("h3", { id: "past", tabindex: -1 }, "History"),

@@ -47,7 +47,8 @@ const FILES: &[(&str, &str)] = files! {
     "" from "../page/": "index.html" "style.css" "icon.svg" "app.js" "api.js" "dom.js" "words.js" "parts.js" "cluster.js"
         "namespace.js" "keys.js" "entry.js" "values.js" "switch.js" "timeline.js" "conflicts.js" "chart.js" "load.js"
         "nodes.js" "permissions.js" "grants.js" "quotas.js" "audit.js" "create.js" "dialog.js" "table.js" "typed.js"
-        "folder.js" "records.js" "files.js" "deferred.js" "sites.js" "access.js" "outcome.js" "past.js" "present.js" "ttl.js";
+        "folder.js" "records.js" "files.js" "deferred.js" "sites.js" "access.js" "outcome.js" "past.js" "present.js" "ttl.js"
+        "undo.js";
     "duet/" from "../../../client/javascript/src/": "index.js" "client.js" "namespace.js" "batch.js" "lease.js" "watch.js"
         "transport.js" "session.js" "encoding.js" "error.js" "addresses.js" "arguments.js" "call.js" "changes.js"
         "clock.js" "credentials.js" "http.js" "lock.js" "mirror.js" "options.js" "requests.js" "slots.js" "steps.js"
