@@ -7,8 +7,13 @@ use duet_proto::{
     readable::{count, counted, size, span},
 };
 
-use super::{Level, NamespaceRow, Report, Trouble, Verdict, dash, silence_problem, unreachable_problem, word};
-use crate::{table, text::shorten};
+use super::{
+    Level, NamespaceRow, Report, Trouble, Verdict, dash, silence_problem, unreachable_problem, verdict::title, word,
+};
+use crate::{
+    table,
+    text::{shorten, some_of},
+};
 
 /// The most problems, notes, and rows of each table in the summary.
 const PROBLEMS: usize = 4;
@@ -44,9 +49,16 @@ pub(super) fn render(report: &Report, extent: Extent) -> String {
 
     let Verdict { level, text, troubles } = report.verdict(None);
     let mut shown = line(if level == Level::Good { "✓" } else { "✗" }, &format!("{}: {text}", report.cluster));
-    for Trouble { effect, cause, help, .. } in troubles.iter().take(most(TROUBLES)) {
-        shown += &line(" ", &format!("{effect} {cause}"));
-        shown.extend(help.iter().map(|(purpose, command)| line(" ", &format!("{purpose}: `{command}`"))));
+    let mut advised = BTreeSet::new();
+    for Trouble { effect, cause, help, namespaces, .. } in troubles.iter().take(most(TROUBLES)) {
+        let subject = if troubles.len() > 1 {
+            format!("{}: ", some_of(&Vec::from_iter(namespaces.iter().map(title))))
+        } else {
+            String::new()
+        };
+        shown += &line(" ", &format!("{subject}{effect} {cause}"));
+        let new = help.iter().filter(|advice| advised.insert(*advice));
+        shown.extend(new.map(|(purpose, command)| line(" ", &format!("{purpose}: `{command}`"))));
     }
     shown += &lines("✗", &grouped_problems(report), PROBLEMS, "problem");
     if extent == Extent::Verdict {

@@ -62,8 +62,13 @@ fn of_members(report: &Report, row: &NamespaceRow) -> Option<Trouble> {
     let name = &row.name;
     let away: Vec<_> = row.members.iter().filter(|member| !member.reachable).map(|member| member.node).collect();
     let left = row.members.len() - away.len();
+    // If only nodes without a majority answer, the others may be well.
+    let answering = || report.nodes.iter().filter(|node| node.reachable);
+    let cut_off = Vec::from_iter(answering().filter(|node| node.cut_off_since_ms.is_some()).map(|node| node.id));
+    let sees_minority = !cut_off.is_empty() && cut_off.len() == answering().count();
     let cause = match &away[..] {
         [] => "All replicas answer, but they do not reach each other or have not elected a leader yet.".to_owned(),
+        _ if sees_minority => format!("The link of {} has failed, or all other nodes are down.", nodes(&cut_off)),
         [node] => format!("Node {node} is down, or cannot be reached from here."),
         _ => format!("The {} are down, or cannot be reached from here.", nodes(&away)),
     };
@@ -71,6 +76,9 @@ fn of_members(report: &Report, row: &NamespaceRow) -> Option<Trouble> {
         let found = Trouble { nodes: away.clone(), ..Trouble::new(failing, trouble, effect, cause.clone()) };
         match away.is_empty() {
             true => found.help("See which links are missing", "duet status"),
+            false if sees_minority => {
+                found.help(format!("Check the link, and duetd on {}", nodes(&away)), "systemctl status duetd")
+            }
             false => found.help(format!("See why duetd does not run on {}", nodes(&away)), "systemctl status duetd"),
         }
     };
@@ -196,6 +204,11 @@ mod tests {
         );
         let alone = NamespaceStatus { leader: None, quorum: QuorumHealth::Lost, ..replica(2, 9, 5) };
         assert_eq!(summed(&cluster(Mode::Strong, [None, Some(alone), None]))[0].1, "No quorum");
+
+        let alone = NamespaceStatus { leader: None, quorum: QuorumHealth::Lost, ..replica(2, 9, 5) };
+        let mut report = cluster(Mode::Strong, [None, Some(alone), None]);
+        report.nodes[1].cut_off_since_ms = Some(1);
+        assert_eq!(troubles(&report, None)[0].cause, "The link of node 2 has failed, or all other nodes are down.");
 
         let member = NamespaceStatus { mode: Mode::Eventual, role: GroupRole::Member, ..replica(2, 0, 5) };
         let mut report = cluster(Mode::Eventual, [None, Some(member), None]);

@@ -55,11 +55,13 @@ impl Report {
     }
 }
 
+/// Returns the name by which an operator knows a namespace.
+pub(super) fn title(name: &impl AsRef<str>) -> &str {
+    if name.as_ref() == NamespaceName::SYSTEM { "the catalog" } else { name.as_ref() }
+}
+
 /// Returns one sentence for each kind of trouble, whatever its causes.
 fn name_troubles(troubles: &[Trouble]) -> String {
-    fn title(name: &String) -> &str {
-        if name == NamespaceName::SYSTEM { "the catalog" } else { name }
-    }
     let sentence = |same: &[Trouble]| {
         let names = Vec::from_iter(same.iter().flat_map(|trouble| &trouble.namespaces).map(title));
         format!("{}: {}.", same[0].trouble, some_of(&names))
