@@ -19,6 +19,7 @@ use crate::comparison::{
 
 const THIS: &str = "this";
 const OTHER: &str = "other";
+const LARGE: &str = "put of 64 KiB, 64 clients";
 /// Two clusters of one build differ by about this part.
 const NOISE: f64 = 0.05;
 
@@ -30,6 +31,7 @@ pub(crate) async fn run(options: Options, other: PathBuf) -> Result<()> {
         nodes.namespace_for_etcd("etcd").await?;
         let etcd = Connection::open_all(&nodes.urls(), 8).await?;
         let strong = nodes.namespace("strong", NewNamespace::strong()).await?;
+        let large = nodes.namespace("large", NewNamespace::strong()).await?;
         // The default number of copies differs between releases.
         let one_copy = || NewNamespace { copies: 1, ..NewNamespace::eventual() };
         let eventual = nodes.namespace("eventual", one_copy()).await?;
@@ -39,7 +41,9 @@ pub(crate) async fn run(options: Options, other: PathBuf) -> Result<()> {
         let loads = [
             ("strong put, 256 clients", System::new(side, strong.clone()), Put, 256),
             ("linearizable get, 256 clients", System::new(side, strong.clone()), Get, 256),
-            ("strong put, 1 client", System::new(side, strong), Put, 1),
+            ("strong put, 1 client", System::new(side, strong.clone()), Put, 1),
+            ("linearizable get, 1 client", System::new(side, strong), Get, 1),
+            (LARGE, System::new(side, large), Put, 64),
             ("etcd's put, 256 clients", System::new(side, etcd.clone()), Put, 256),
             ("etcd's range, 256 clients", System::new(side, etcd), Get, 256),
             ("eventual put, 256 clients", System::new(side, eventual.clone()), Put, 256),
@@ -49,7 +53,11 @@ pub(crate) async fn run(options: Options, other: PathBuf) -> Result<()> {
             ("addition to a large set, 256 clients", System::new(side, LargeSet::through(typed)), Put, 256),
         ];
         for (name, system, workload, clients) in loads.into_iter().filter(|(name, ..)| options.wants(name)) {
-            let (system, load) = (system.of_processes(nodes.processes()?), options.load(workload, clients));
+            let system = system.of_processes(nodes.processes()?);
+            let mut load = options.load(workload, clients);
+            if name == LARGE {
+                load = Load { keys: load.keys.div_ceil(64), value_size: 64 << 10, ..load };
+            }
             system.fill(&load).await?;
             add_side(&mut cases, name, system, load);
         }

@@ -55,8 +55,10 @@ async fn beside_etcd(options: &Options) -> Result<()> {
     let objects = if options.short { OBJECTS / 10 } else { OBJECTS };
     let simple = |workload| options.load(workload, 256);
     let watched = Load { rate: Some(WATCHED_RATE), ..options.load(Workload::Put, WRITERS) };
+    let scan = options.load(Workload::Scan, 1);
+    // One list can take seconds, and only whole ones count.
     let listed =
-        Load { keys: objects, value_size: OBJECT_BYTES, scan_entries: PAGE, ..options.load(Workload::Scan, 1) };
+        Load { keys: objects, value_size: OBJECT_BYTES, scan_entries: PAGE, duration: 4 * scan.duration, ..scan };
     let mut cases = Vec::new();
     for (name, load, sides) in [
         (PUT, simple(Workload::Put), &sides),

@@ -25,7 +25,7 @@ pub(crate) fn run(folder: &Path) -> Result<()> {
     for (name, heading) in SHOWN {
         let path = folder.join(format!("{name}.json"));
         let text =
-            fs::read(&path).with_context(|| format!("cannot read {}; run make bench-{name}", path.display()))?;
+            fs::read(&path).with_context(|| format!("cannot read {}; run make bench NAME={name}", path.display()))?;
         groups.push((heading, serde_json::from_slice(&text)?));
     }
     let path = folder.join("performance.svg");

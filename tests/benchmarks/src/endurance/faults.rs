@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use super::{
     insist,
     progress::Progress,
+    shops::{SHOPS, SURVIVING_SHOP},
     testbed::{NAMESPACES, NODES, STRONG, SURVIVOR, SWITCHED, Testbed},
 };
 
@@ -22,8 +23,8 @@ const OUTAGE: Duration = Duration::from_secs(4);
 /// The longest time between two faults.
 const CALM: Duration = Duration::from_secs(15);
 /// Each round has these faults, in random order.
-const ROUND: [Kind; 7] =
-    [Kind::Kill, Kind::Pause, Kind::Partition, Kind::Switch, Kind::Switch, Kind::Move, Kind::Snapshot];
+const ROUND: [Kind; 8] =
+    [Kind::Kill, Kind::Pause, Kind::Partition, Kind::Outage, Kind::Switch, Kind::Switch, Kind::Move, Kind::Snapshot];
 
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -31,6 +32,7 @@ enum Kind {
     Kill,
     Pause,
     Partition,
+    Outage,
     Switch,
     Move,
     Snapshot,
@@ -111,6 +113,17 @@ impl Faults {
                 sleep(OUTAGE).await;
                 testbed.relays().heal();
                 Ok(format!("cut off node {node}"))
+            }
+            Kind::Outage => {
+                testbed.relays().split(&SHOPS);
+                sleep(OUTAGE).await;
+                for shop in SHOPS.into_iter().filter(|shop| *shop != SURVIVING_SHOP) {
+                    testbed.kill(shop)?;
+                    testbed.revive(shop)?;
+                }
+                sleep(OUTAGE).await;
+                testbed.relays().heal();
+                Ok("cut off the sites, and restarted one".into())
             }
             Kind::Switch => {
                 let before = insist("the catalog answers", || admin.namespace(SWITCHED)).await?.mode;

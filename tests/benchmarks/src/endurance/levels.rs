@@ -6,11 +6,13 @@ use anyhow::{Result, ensure};
 
 use super::{
     samples::{Sample, Usage},
+    shops::SURVIVING_SHOP,
     testbed::{NODES, SURVIVOR},
 };
 use crate::chart::{self, Panel, Point};
 
 const COLOURS: [&str; NODES as usize] = ["#1565c0", "#e07b00", "#2e7d32", "#9ca3af"];
+const SHOP_COLOUR: &str = "#8e24aa";
 
 /// The allowed growth of a quantity: a level of 100 may reach `100 * factor + slack`.
 struct Rule {
@@ -22,10 +24,17 @@ struct Rule {
     slack: f64,
 }
 
-const RULES: [Rule; 6] = [
+const RULES: [Rule; 7] = [
     Rule {
         name: "memory of node 1, MiB",
         read: |sample| sample.nodes[&SURVIVOR].memory_mib,
+        percentile: 50,
+        factor: 1.1,
+        slack: 8.0,
+    },
+    Rule {
+        name: "memory of a site, MiB",
+        read: |sample| sample.nodes[&SURVIVING_SHOP].memory_mib,
         percentile: 50,
         factor: 1.1,
         slack: 8.0,
@@ -47,7 +56,7 @@ const RULES: [Rule; 6] = [
     },
     Rule {
         name: "disk space of all nodes, MiB",
-        read: |sample| sample.nodes.values().map(|usage| usage.disk_mib).sum(),
+        read: |sample| sample.nodes.range(..=NODES).map(|(_, usage)| usage.disk_mib).sum(),
         percentile: 90,
         factor: 1.2,
         slack: 128.0,
@@ -102,6 +111,7 @@ fn of_nodes(samples: &[Sample], title: &str, unit: &str, read: fn(&Usage) -> f64
         let remark = if node == SURVIVOR { ", never killed" } else { "" };
         panel.line(&format!("node {node}{remark}"), colour, points(samples, |sample| read(&sample.nodes[&node])));
     }
+    panel.line("a site, never killed", SHOP_COLOUR, points(samples, |sample| read(&sample.nodes[&SURVIVING_SHOP])));
     panel
 }
 
@@ -133,7 +143,10 @@ mod tests {
     use super::*;
 
     fn hour(usage_at: fn(f64) -> Usage) -> Vec<Sample> {
-        let sample = |minute| Sample { nodes: [(SURVIVOR, usage_at(minute))].into(), ..Sample::default() };
+        let sample = |minute| Sample {
+            nodes: [SURVIVOR, SURVIVING_SHOP].map(|id| (id, usage_at(minute))).into(),
+            ..Sample::default()
+        };
         (0..60).map(f64::from).map(sample).collect()
     }
 

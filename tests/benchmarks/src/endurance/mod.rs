@@ -1,4 +1,4 @@
-//! `make endurance`: runs four nodes for a long time, under a constant load and under faults.
+//! `make endurance`: runs four nodes and two sites for a long time, under a constant load and under faults.
 //!
 //! ```text
 //! faults ─▶ Testbed ◀─ registers   contested strong keys; the checker judges each History
@@ -6,6 +6,7 @@
 //!              │    ◀─ typed       counters, sets and maps
 //!              │    ◀─ expiring    TTLs, leases and locks
 //!              │    ◀─ watches
+//!              │    ◀─ shops       sales at the sites
 //!              └─▶ samples ─▶ levels: the plot, and the verdict on growth
 //! ```
 //!
@@ -18,6 +19,7 @@ mod levels;
 mod progress;
 mod registers;
 mod samples;
+mod shops;
 mod testbed;
 mod typed;
 mod values;
@@ -84,6 +86,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     let outcome = unless_stopped(async {
         registers::control(&testbed, &folder).await?;
         let mut tasks = start_workloads(&args, &testbed, &progress, &folder)?;
+        start_shops(&mut testbed, &progress, &mut tasks).await?;
         tasks.spawn(samples.clone().collect(testbed.processes(), progress.clone()));
         tokio::try_join!(lead(&mut testbed, &mut faults, &progress), join(tasks))?;
         testbed.check_running()
@@ -158,6 +161,18 @@ fn start_workloads(
     let registers = registers::Registers::new(testbed, progress, folder)?;
     tasks.spawn(registers.run());
     Ok(tasks)
+}
+
+async fn start_shops(testbed: &mut Testbed, progress: &Arc<Progress>, tasks: &mut JoinSet<Result<()>>) -> Result<()> {
+    for id in shops::SHOPS {
+        for name in NAMESPACES {
+            let central = testbed.session(name)?;
+            let shop = testbed.shop(id)?;
+            let activity = progress.activity(format!("{name}, {}: sales", shop.name));
+            tasks.spawn(shops::sell(shop.name.clone(), shop.copy(name).await?, central, activity));
+        }
+    }
+    Ok(())
 }
 
 /// Causes the faults. Then stops the load, and starts the last checks when the replicas agree.

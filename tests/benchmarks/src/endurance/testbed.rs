@@ -1,4 +1,4 @@
-//! The cluster of the run, with its relays and namespaces.
+//! The cluster of the run, with its sites, relays and namespaces.
 
 use std::{
     collections::BTreeMap,
@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use duet_client::{Client, Namespace, NewNamespace, NodeId, Retention};
 use duet_kit::{Cluster, PATIENCE, Port, Relays};
 use nix::sys::signal::Signal;
@@ -16,6 +16,7 @@ use tokio::task::spawn_blocking;
 
 use super::{
     insist,
+    shops::{SHOPS, Shop},
     way::{Protocol, TIMEOUT, Way},
 };
 
@@ -27,7 +28,7 @@ pub(super) const REPLICAS: usize = 3;
 /// The node that is never killed and keeps its replicas, so that its leaks add up.
 pub(super) const SURVIVOR: u32 = 1;
 /// A small budget, so that the caches are full early in the run.
-const MEMORY_BYTES: u64 = 512 << 20;
+pub(super) const MEMORY_BYTES: u64 = 512 << 20;
 
 /// The latest process of each node.
 pub(super) type Processes = Arc<Mutex<BTreeMap<u32, Process>>>;
@@ -40,6 +41,7 @@ pub(super) struct Process {
 
 pub(super) struct Testbed {
     cluster: Cluster,
+    shops: BTreeMap<u32, Shop>,
     relays: Relays,
     client: Client,
     listeners: Vec<Listeners>,
@@ -66,10 +68,16 @@ impl Testbed {
             insist("the history begins", || admin.set_history(name, Some(Retention::Millis(30_000)))).await?;
         }
 
-        let mut testbed = Testbed { cluster, relays, client, listeners, processes: Processes::default() };
+        let mut shops = BTreeMap::new();
+        for id in SHOPS {
+            shops.insert(id, Shop::prepare(id, &mut cluster, &client).await?);
+        }
+
+        let mut testbed = Testbed { cluster, shops, relays, client, listeners, processes: Processes::default() };
         for node in 1..=NODES {
             testbed.register(node)?;
         }
+        SHOPS.into_iter().try_for_each(|id| testbed.revive(id))?;
         Ok(testbed)
     }
 
@@ -101,14 +109,21 @@ impl Testbed {
         Ok(ways)
     }
 
-    pub(super) fn kill(&mut self, node: u32) -> Result<()> {
-        self.cluster.kill(node)
+    pub(super) fn shop(&mut self, id: u32) -> Result<&mut Shop> {
+        self.shops.get_mut(&id).context("no such site")
     }
 
-    pub(super) fn revive(&mut self, node: u32) -> Result<()> {
-        self.cluster.spawn(node)?;
-        self.register(node)?;
-        self.cluster.wait_ready(node)
+    pub(super) fn kill(&mut self, id: u32) -> Result<()> {
+        let (cluster, node) = self.locate(id);
+        cluster.kill(node)
+    }
+
+    pub(super) fn revive(&mut self, id: u32) -> Result<()> {
+        let (cluster, node) = self.locate(id);
+        cluster.spawn(node)?;
+        self.register(id)?;
+        let (cluster, node) = self.locate(id);
+        cluster.wait_ready(node)
     }
 
     pub(super) fn signal(&mut self, node: u32, signal: Signal) -> Result<()> {
@@ -128,26 +143,34 @@ impl Testbed {
     }
 
     pub(super) fn check_running(&mut self) -> Result<()> {
-        for node in 1..=NODES {
-            if let Some(status) = self.cluster.ended(node)? {
-                bail!("node {node} has ended by itself, with {status}; see its log");
+        for id in (1..=NODES).chain(SHOPS) {
+            let (cluster, node) = self.locate(id);
+            if let Some(status) = cluster.ended(node)? {
+                bail!("node {id} has ended by itself, with {status}; see its log");
             }
         }
         Ok(())
     }
 
-    pub(super) fn save_logs(&self, folder: &Path) -> Result<()> {
-        for node in 1..=NODES {
-            fs::copy(self.cluster.node_folder(node).join("log"), folder.join(format!("node{node}.log")))?;
+    pub(super) fn save_logs(&mut self, folder: &Path) -> Result<()> {
+        for id in (1..=NODES).chain(SHOPS) {
+            let (cluster, node) = self.locate(id);
+            fs::copy(cluster.node_folder(node).join("log"), folder.join(format!("node{id}.log")))?;
         }
         Ok(())
     }
 
-    fn register(&mut self, node: u32) -> Result<()> {
-        let pid = self.cluster.pid(node)?;
-        let data = self.cluster.node_folder(node).join("data");
-        self.relays.add_process(node, pid);
-        self.processes.lock().insert(node, Process { pid, data });
+    /// Returns the cluster of a node or a site, and its id there.
+    fn locate(&mut self, id: u32) -> (&mut Cluster, u32) {
+        self.shops.get_mut(&id).map_or((&mut self.cluster, id), |shop| (&mut shop.cluster, 1))
+    }
+
+    fn register(&mut self, id: u32) -> Result<()> {
+        let (cluster, node) = self.locate(id);
+        let pid = cluster.pid(node)?;
+        let data = cluster.node_folder(node).join("data");
+        self.relays.add_process(id, pid);
+        self.processes.lock().insert(id, Process { pid, data });
         Ok(())
     }
 }

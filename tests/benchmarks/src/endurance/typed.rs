@@ -7,13 +7,14 @@ use duet_client::{ClientError, Map, Namespace, Set};
 
 use super::{insist, progress::Activity};
 
+pub(super) const COUNTER: &str = "counter";
 const PERIOD: Duration = Duration::from_millis(200);
 /// The number of elements of a set or a map.
 const ELEMENTS: usize = 100;
 
 /// Adds to a counter. In the end, each acknowledged addition must count once.
 pub(super) async fn count(namespace: Namespace, mut activity: Activity) -> Result<()> {
-    let counter = namespace.counter("counter");
+    let counter = namespace.counter(COUNTER);
     let mut acknowledged = 0;
     let mut unknown = 0;
     while activity.next_step(PERIOD).await {

@@ -74,7 +74,7 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
     catch_up(&link, &mut machines, &mut leaf, entries, &mut figures).await?;
     let prices = machines.admin.namespace("prices")?;
     let copy = machines.at_site().await?.namespace("prices")?;
-    compare_reads(&prices, &copy, &mut figures).await?;
+    compare_reads(&prices, &copy, entries, &mut figures).await?;
     time_changes(&prices, &copy, time, &mut figures).await?;
 
     // Both sides of each comparison are idle in the same time.
@@ -148,12 +148,12 @@ async fn catch_up(
 }
 
 /// Reads at a node and at the site in turns.
-async fn compare_reads(prices: &Namespace, copy: &Namespace, figures: &mut Figures) -> Result<()> {
+async fn compare_reads(prices: &Namespace, copy: &Namespace, entries: usize, figures: &mut Figures) -> Result<()> {
     let sides = [prices, copy].map(|namespace| namespace.consistency(Consistency::Local));
     let mut times = [Vec::new(), Vec::new()];
-    for read in 0..4000 {
+    for read in 0..40_000 {
         let began = Instant::now();
-        sides[read / 100 % 2].get(format!("item/{:08}", rand::random_range(0..2000))).await?;
+        sides[read / 100 % 2].get(format!("item/{:08}", rand::random_range(0..entries))).await?;
         times[read / 100 % 2].push(began.elapsed());
     }
     for (name, times) in ["node", "site"].into_iter().zip(times) {
