@@ -154,9 +154,11 @@ test-all: test all-deps test-programs $(RELEASED_BUILD)/debug/duet ## also runs 
 	tools/go-programs
 	$(MAKE) --jobs 3 --keep-going long-product long-simulations long-tests
 
+# These tests of the model take no seeds, and `make test` has run them.
+SAME_AS_IN_TEST := --skip finds_ --skip refresh:: --skip scenarios::
 # Simulations do not depend on real time. They run in the time that the other tests leave idle.
 long-simulations:
-	DUET_EVENTUAL_SEEDS=200 nice -n 19 env $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test model -- --include-ignored
+	DUET_EVENTUAL_SEEDS=40 nice -n 19 env $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test model -- --include-ignored $(SAME_AS_IN_TEST)
 	nice -n 19 env $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test models -- --ignored
 	nice -n 19 env $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test simulation -- --include-ignored --skip simulations::product::
 
@@ -193,9 +195,10 @@ planted-seeds: deps ## stores the seeds that find the planted bugs, so that thei
 model: ## explores the models of the mode switch exhaustively (several minutes)
 	$(OPTIMIZED_CARGO) run -p duet-model --config .cargo/optimized.toml
 
-soak: deps ## runs the simulations and the model of anti-entropy with many seeds
+soak: deps ## runs the simulations and the model of anti-entropy with many seeds, and the planner at its full size
 	$(MAKE) sim SEEDS=2000
 	DUET_EVENTUAL_SEEDS=5000 $(OPTIMIZED_CARGO) test $(OPTIMIZED) --test model seeded::
+	DUET_PLACED=10000 $(OPTIMIZED_CARGO) test $(OPTIMIZED) --lib -- --ignored placement::
 
 PAGES := $(CARGO) build -q $(WORKSPACE) $(PROGRAMS) --bin duet-pages && $(BIN)/duet-pages
 man: deps ## writes the manual pages and completions to pages/ in the target folder

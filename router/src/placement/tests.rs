@@ -150,9 +150,11 @@ fn ids(nodes: &[u32]) -> Vec<NodeId> {
 
 #[test]
 #[ignore = "make test-all: takes long"]
-fn sixty_four_nodes_with_ten_thousand_namespaces_end_even() {
+fn sixty_four_nodes_with_thousands_of_namespaces_end_even() {
+    // `make soak` has 10,000, which take ten times as long.
+    let count = std::env::var("DUET_PLACED").map_or(2500, |count| count.parse().unwrap());
     let mut model = Model::new(&"abcd".repeat(16), 1);
-    for at in 0..10_000 {
+    for at in 0..count {
         // Eight nodes are new, and one namespace of ten was placed without regard to zones.
         let zones = if at % 10 == 0 { vec![1, 5, 2] } else { (1..=4).sample(&mut model.rng, 3) };
         let step = if at % 10 == 0 { 8 } else { 4 };
@@ -167,8 +169,8 @@ fn sixty_four_nodes_with_ten_thousand_namespaces_end_even() {
     let bytes = model.spread(|namespace, node| namespace.bytes * u64::from(namespace.record.members.contains(node)));
     let leaders = model.spread(|namespace, node| (namespace.leader == Some(*node)).into());
     println!("{moved} moves; bytes within {bytes} %, leaders within {leaders} %");
-    assert!(bytes <= 11 && leaders <= 6 && moved < 6000);
-    for members in (0..10_000).map(|at| model.members(at)) {
+    assert!(bytes <= 11 && leaders <= 6 && moved < count * 6 / 10);
+    for members in (0..count).map(|at| model.members(at)) {
         assert!(!members.contains(&7) && !members.contains(&12));
         assert_eq!(BTreeSet::from_iter(members.iter().map(|node| node % 4)).len(), 3);
     }

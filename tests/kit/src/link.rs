@@ -50,13 +50,18 @@ impl Link {
         let bridge = self.bridge();
         run("nft", "--version")?;
         run("ip", &format!("link add {bridge} type bridge"))?;
-        run("ip", &format!("addr add {}/24 dev {bridge}", self.address(254)))?;
+        // Chromium drops all its requests when this namespace gains or loses an address, which would fail a test of the console
+        // beside this one. So no device here gets one, and routes do that job.
+        run("ip", &format!("link set {bridge} addrgenmode none"))?;
         run("ip", &format!("link set {bridge} up"))?;
+        run("ip", &format!("route add local {} dev {bridge}", self.address(254)))?;
+        run("ip", &format!("route add {}/24 dev {bridge} src {}", self.address(0), self.address(254)))?;
         for node in 1..=self.nodes {
             let namespace = self.namespace(node);
             let outside = self.outside(node);
             run("ip", &format!("netns add {namespace}"))?;
             run("ip", &format!("link add {outside} type veth peer name eth0 netns {namespace}"))?;
+            run("ip", &format!("link set {outside} addrgenmode none"))?;
             run("ip", &format!("link set {outside} master {bridge} up"))?;
             run("ip", &format!("-n {namespace} addr add {}/24 dev eth0", self.address(node)))?;
             run("ip", &format!("-n {namespace} link set eth0 up"))?;

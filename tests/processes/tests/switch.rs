@@ -154,10 +154,21 @@ async fn cut_off_in_each_phase() -> Result<()> {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             };
             // Isolate the node that waits at its failpoint, or another one.
-            let lonely = if round % 3 == 0 { held } else { 1 + held % 3 };
+            let mut lonely = if round % 3 == 0 { held } else { 1 + held % 3 };
             relays.split(&[lonely]);
             for id in cluster.ids() {
                 cluster.set_failpoint(id, "")?;
+            }
+            // The new group may have begun without a slow member. Until that has its copy, it needs both others.
+            if place == "switch.created" {
+                let info = loop {
+                    match switching.look().await? {
+                        Some(info) if info.progress.is_none() => break info,
+                        _ => ensure!(Instant::now() < deadline, "{}: the catalog lacks the new epoch", told()),
+                    }
+                };
+                lonely = info.owed.first().map_or(lonely, |(node, _)| node.0);
+                relays.split(&[lonely]);
             }
             ledger
                 .progress(20)

@@ -12,6 +12,8 @@ use crate::etcd_server::frames::{Frames, Received};
 
 const BUDGET: u64 = 256 << 20;
 const UNREAD: &str = "duet_unread_answers_bytes";
+/// The size from which unread answers fill their part of the budget.
+const FULL: f64 = (BUDGET / 7) as f64;
 
 /// A control group below the test's own. The kernel kills a process that exceeds its limit.
 struct ControlGroup(PathBuf);
@@ -116,16 +118,26 @@ fn clients_that_read_nothing_need_little_memory() -> Result<()> {
 
     // Smaller answers add up, here to 300 MB.
     let get = RangeRequest { key: "medium".into(), ..RangeRequest::default() }.encode_to_vec();
-    let mut clients = Vec::new();
-    for _ in 0..20 {
+    let connect = || {
         let mut client = Frames::connect(&format!("127.0.0.1:{}", site.ports[0][0].number()))?;
         for _ in 0..1000 {
             let call = client.begin("/etcdserverpb.KV/Range", &[]);
             client.message(call, &get);
         }
-        client.send()?;
-        clients.push(client);
-    }
+        client.send().map(|()| client)
+    };
+    let mut clients = (0..20).map(|_| connect()).collect::<Result<Vec<_>>>()?;
+    // While so many calls are open, the node may lack the memory or the time for their answers, and refuse most of them.
+    until("small answers fill their part of the budget", || {
+        let is_full = site.cluster.metric(1, UNREAD).is_some_and(|bytes| bytes > FULL);
+        if !is_full && site.cluster.metric(1, "duet_requests_in_flight") == Some(0.0) {
+            let client = clients.push_mut(connect()?);
+            client.ping();
+            client.send()?;
+            client.wait_for(&Received::Pong)?;
+        }
+        Ok(is_full)
+    })?;
     others_are_served_beside(&mut site, clients).context("smaller answers")?;
 
     // Duet's own protocol brings all requests at once.
@@ -162,7 +174,7 @@ fn ask_until_refused(api: &str) -> Result<Vec<TcpStream>> {
 
 /// Waits until some clients of the first team fill its part of the budget. Ends them after the other team was served.
 fn others_are_served_beside(site: &mut Site, clients: impl Sized) -> Result<()> {
-    site.cluster.wait_metric(1, UNREAD, |bytes| bytes > (BUDGET / 7) as f64)?;
+    site.cluster.wait_metric(1, UNREAD, |bytes| bytes > FULL)?;
     ensure!(site.succeed("ops", "scan team-b.shop --limit 1")?.len() > 100);
     site.succeed("ops", "put team-a.shop small 1")?;
     drop(clients);
