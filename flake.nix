@@ -18,7 +18,7 @@
           inputs pkgs
           // {
             pname = "duet";
-            version = "0.4.0";
+            version = "0.5.0";
             src = self;
             cargoLock.lockFile = ./Cargo.lock;
             # There is no repository in the sandbox.

@@ -107,7 +107,7 @@ spec:
       containers:
         - name: duet
           command: [duet, web, --port, "7480"]
-          image: localhost/duet:0.4.0
+          image: localhost/duet:0.5.0
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
@@ -214,7 +214,7 @@ spec:
       containers:
         - name: duetd
           command: [duetd]
-          image: localhost/duet:0.4.0
+          image: localhost/duet:0.5.0
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
