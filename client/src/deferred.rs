@@ -6,8 +6,9 @@ use std::{
 };
 
 use duet_proto::{
-    Action, ActionResult, BatchResult, Condition, Error, NodeId, Op, Outcome, RequestOptions, TypedAction,
+    Action, ActionResult, BatchResult, Condition, Error, NodeId, Op, Outcome, RequestOptions, Stamp, TypedAction,
     deferred::{DeferredWrite, Fate, OutboxPage, OutboxRequest, Ticket},
+    limits,
     sites::{self, Series},
 };
 use futures::future::join_all;
@@ -235,11 +236,11 @@ impl Refusals {
     }
 }
 
-/// Returns the batch of a write, with an id for each addition.
-fn repeatable(write: &DeferredWrite, conditions: Vec<Condition>) -> Op {
+/// Returns the batch of a write, with an id for each addition, which is known for `kept_ms`.
+fn repeatable(write: &DeferredWrite, conditions: &[Condition], kept_ms: u64) -> Op {
     let mut intent = write.intent.clone();
     intent.otherwise.clear();
-    intent.conditions.extend(conditions);
+    intent.conditions.extend_from_slice(conditions);
     // The write of a site has another node in its ticket at the centre.
     let is_of_site = Series::of(write.ticket.number) > Series::default();
     let ticket = if is_of_site { Ticket { node: NodeId(0), ..write.ticket } } else { write.ticket };
@@ -247,6 +248,9 @@ fn repeatable(write: &DeferredWrite, conditions: Vec<Condition>) -> Op {
         if let Action::Typed(TypedAction::Add(element, amount)) = change {
             let id = format!("deferred/{ticket}/{}/{at}", write.deferred_ms);
             *change = Action::Typed(TypedAction::addition(element.clone(), *amount, Some(id.into())));
+        }
+        if let Action::Typed(TypedAction::AddOnce { keep_ms, .. }) = change {
+            *keep_ms = kept_ms;
         }
     }
     intent.to_op()
@@ -354,7 +358,7 @@ impl Namespace {
     }
 
     /// Runs a refused write as an ordinary one of this client, and dismisses it. It replaces the present values, and its TTLs begin now.
-    /// Its additions count once, also if several clients run it within an hour.
+    /// Its additions count once, also if it is run several times within 30 days.
     ///
     /// # Errors
     /// As [`Batch::run`]. `CompareFailed` if a condition of the write does not hold, and `InvalidRequest` if the write still waits.
@@ -380,14 +384,25 @@ impl Namespace {
         };
         let compares_locally = refused.intent.conditions.is_empty() && !conditions.is_empty();
         let options = RequestOptions { compares_locally, ..RequestOptions::default() };
-        let result = match self.handle.run_with(repeatable(refused, conditions), &options).await?.outcome {
+        let run = |kept_ms| self.handle.run_with(repeatable(refused, &conditions, kept_ms), &options);
+        // The write stays listed if this client fails before the dismissal, or if a snapshot of that moment is restored.
+        let ran = match run(limits::LONGEST_ADDITION_ID_MS).await {
+            // During an upgrade, a node of 0.4.0 refuses that time.
+            Err(ClientError::Cluster(Error::InvalidRequest { .. })) => run(limits::ADDITION_ID_MS).await,
+            ran => ran,
+        };
+        let result = match ran?.outcome {
             Outcome::Batch(result) => result,
             other => return Err(self.unexpected(&other)),
         };
         if let Some(ActionResult::If { held: false }) = result.results.first() {
             return Err(Error::CompareFailed { found: None }.into());
         }
-        match self.ask_to_dismiss(ticket.node, OutboxRequest::DismissAsRun(ticket.number)).await {
+        let is_in_outbox = result.stamp == Stamp::default();
+        match self
+            .ask_to_dismiss(ticket.node, OutboxRequest::DismissAsRun { number: ticket.number, is_in_outbox })
+            .await
+        {
             Ok(_) => Ok(result),
             Err(error) => {
                 let why = format!("the write has run, but may still be listed; dismiss {ticket}: {error}");

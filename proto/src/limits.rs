@@ -102,6 +102,8 @@ pub const CONFLICT_MS: u64 = 30 * 24 * 3600 * 1000;
 pub const ADDITION_ID: usize = 255;
 /// The time for which a namespace knows the id of an addition, in milliseconds: one hour.
 pub const ADDITION_ID_MS: u64 = 3600 * 1000;
+/// The longest such time: 30 days. The additions of a refused write get it when a client runs that write again.
+pub const LONGEST_ADDITION_ID_MS: u64 = 30 * 24 * ADDITION_ID_MS;
 /// Deferred writes on one node, waiting or refused: a week of 16 per second.
 pub const OUTBOX_WRITES: u64 = 10_000_000;
 /// The size of these writes, in bytes.

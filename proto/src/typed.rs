@@ -104,7 +104,7 @@ pub enum TypedAction {
         amount: i64,
         /// The id that the caller has chosen.
         id: Bytes,
-        /// The least time for which the id is known, up to [`limits::ADDITION_ID_MS`].
+        /// The least time for which the id is known, up to [`limits::LONGEST_ADDITION_ID_MS`].
         keep_ms: u64,
     },
     /// Reads the amount of the element's addition with this id, if the id is known: `Read`.
@@ -278,8 +278,8 @@ impl TypedAction {
             {
                 return invalid(format!("the id of an addition must have 1 to {} bytes", limits::ADDITION_ID));
             }
-            TypedAction::AddOnce { keep_ms, .. } if !(1..=limits::ADDITION_ID_MS).contains(keep_ms) => {
-                return invalid("the id of an addition can be kept from 1 millisecond to 1 hour".into());
+            TypedAction::AddOnce { keep_ms, .. } if !(1..=limits::LONGEST_ADDITION_ID_MS).contains(keep_ms) => {
+                return invalid("the id of an addition can be kept from 1 millisecond to 30 days".into());
             }
             TypedAction::Add(Element { kind: Kind::Set, .. }, _)
             | TypedAction::AddOnce { element: Element { kind: Kind::Set, .. }, .. } => {

@@ -186,6 +186,10 @@ pub enum Planted {
     SitesForgetWritesRunAgain,
     /// Leaves a write as refused, although a later restore has brought it back.
     SitesListRestoredWrites,
+    /// Continues the series of a site after a restore, so that its mark passes the writes which that restore has undone.
+    SeriesSpanRestores,
+    /// Shows a watcher the elements that a replay brings only to let them end.
+    WatchersSeeEndedValues,
     /// Answers the fresh write of a site before its kept row is synced.
     SitesAnswerBeforeKeeping,
     /// Ends a typed value between the second runs of its renewals.

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use duet_proto::{
     Admin, DataRequest, EpochId, Error, KeyRange, Mode, NodeId, Op, Query, Request, Requester, Response, planted_bug,
-    sites::{Fetch, Page, SiteAnswer, SiteRequest},
+    sites::{Fetch, Page, Series, SiteAnswer, SiteRequest},
 };
 use duet_store::Batch;
 use tokio::time::{Instant, sleep, timeout};
@@ -182,12 +182,15 @@ impl Follower<'_> {
             stage.add_changes(changes).map_err(fault)?;
 
             let is_replaced = before.as_ref().is_some_and(|held| held.cursor.namespace != cursor.namespace);
+            // The series may have got further writes since the request.
+            let mut replaced_up_to = Series::of(last).end() - 1;
+            planted_bug!(cluster, SeriesSpanRestores, replaced_up_to = last);
             let held = Held {
                 cursor,
                 ranges: ranges.clone(),
                 mark: before.as_ref().map_or(mark, |held| held.mark.max(mark)),
                 replaced_up_to: if is_replaced {
-                    last
+                    replaced_up_to
                 } else {
                     before.as_ref().map_or(0, |held| held.replaced_up_to)
                 },

@@ -36,7 +36,8 @@ impl Outbox {
         self.delete_refused(cluster, dismissed(copy, first.number).await?).await.map_err(fault)
     }
 
-    /// Lists the writes that a client has run again, if the centre has lost their dismissals. It has then lost those runs, too.
+    /// Lists the writes that a client has run again, if the centre lacks their dismissals. Should it have such a run, the ids
+    /// of its additions make the next one harmless.
     pub(super) async fn undo_lost_dismissals(&self, cluster: &Cluster, copy: &SiteCopy) -> Result<(), Error> {
         let fault = |error: StoreError| error.at(cluster.config.me);
         let store = &**cluster.strong.store();
@@ -64,12 +65,9 @@ impl Outbox {
         for (number, has_run) in dismissed {
             if let Some(entry) = self.rows.entry(&**cluster.strong.store(), number)?.filter(|it| it.refusal.is_some())
             {
-                self.rows.delete(&mut batch, &entry, &mut totals);
                 let departure = Departure::new(&entry.intent, entry.deferred_ms, entry.namespace, has_run);
-                self.rows.note_departure(&mut batch, number, &departure);
-                if has_run {
-                    self.rows.keep_run_again(&mut batch, &entry, cluster.clock.latest_ms());
-                }
+                let kept_ms = has_run.then(|| cluster.clock.latest_ms());
+                self.rows.dismiss(&mut batch, &entry, &departure, kept_ms, &mut totals);
             }
         }
         if batch.is_empty() { Ok(()) } else { self.write(cluster, batch, totals) }

@@ -7,13 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Attributes, BatchResult, Body, Condition, DataRequest, Element, Error, Expect, Expiry,
-    ItemScan, KeyRange, Lifetime, Mode, Op, Outcome, Record, Resource, ScanLimit, Stamp, Test, TypedAction,
-    deferred::Intent, limits, number, parts, readable::quoted, row,
+    Action, ActionResult, BatchResult, Condition, DataRequest, Element, Error, Expect, ItemScan, KeyRange, Lifetime,
+    Mode, Op, Outcome, Record, Resource, ScanLimit, Stamp, Test, TypedAction, deferred::Intent, limits, number,
+    parts, readable::quoted, row,
 };
 use duet_typed::{Fault, Rows};
 
-use super::{lists::Overlaid, overlay::WAITING};
+use super::{
+    lists::Overlaid,
+    overlay::{WAITING, waiting_record},
+};
 
 /// The keys and elements that one request deletes. Each also needs a condition within the limits of a transaction.
 const DELETED: usize = limits::TXN_OPS / 4;
@@ -316,11 +319,6 @@ impl Run<'_> {
         let found = value.map(|value| (element.name.clone(), waiting_record(value, end_ms)));
         Ok(ActionResult::read(found.into_iter().collect(), false, false))
     }
-}
-
-fn waiting_record(value: Bytes, end_ms: Option<u64>) -> Record {
-    let attributes = Attributes { expiry: end_ms.map(Expiry::At), revisions: None };
-    Record { stamp: Stamp::default(), body: Body::new(value, attributes) }
 }
 
 /// A value that a waiting write has changed has no version yet.

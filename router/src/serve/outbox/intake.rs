@@ -278,7 +278,11 @@ impl Turn<'_> {
         let cluster = &*self.serving.cluster;
         if let Some(copy) = cluster.copy(&self.outbox.rows.name) {
             let Progress { series, history, .. } = *self.outbox.progress.borrow();
-            if series.is_none() {
+            let central = copy.history().map(|history| history.namespace);
+            let mut is_replaced =
+                central.is_some_and(|id| self.numbers.central.replace(id).is_some_and(|old| old != id));
+            planted_bug!(cluster, SeriesSpanRestores, is_replaced = false);
+            if series.is_none() || is_replaced {
                 self.outbox.begin_series(cluster);
             }
             if let Some(first) = copy.history().filter(|_| history.is_none()) {

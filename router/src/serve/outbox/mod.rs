@@ -109,6 +109,8 @@ struct Numbers {
     above_copies_of: Option<NamespaceId>,
     /// The mark after the last fresh write.
     mark: u64,
+    /// At a site, the namespace of the centre to which the present series belongs.
+    central: Option<NamespaceId>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -116,6 +118,8 @@ struct Progress {
     totals: Totals,
     /// The last number that is durable. A crash could give a later one to another write, so those must not run yet.
     synced: u64,
+    /// The time at which the last waiting entry has left.
+    emptied_ms: u64,
     /// Whether the last replay was answered.
     is_draining: bool,
     /// Whether the waiting entries have terms. All of them share one mark, so only an empty outbox can change that.
@@ -200,7 +204,12 @@ impl Outbox {
     fn write(&self, cluster: &Cluster, mut batch: Batch, totals: Totals) -> Result<(), StoreError> {
         self.rows.put_totals(&mut batch, &totals);
         cluster.strong.store().write(batch)?;
-        self.progress.send_modify(|progress| progress.totals = totals);
+        self.progress.send_modify(|progress| {
+            if progress.totals.waiting > 0 && totals.waiting == 0 {
+                progress.emptied_ms = cluster.clock.now_ms();
+            }
+            progress.totals = totals;
+        });
         Ok(())
     }
 

@@ -12,8 +12,9 @@ use std::{cell::Cell, convert::Infallible};
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, ActionResult, Answer, Attributes, Condition, Consistency, DataRequest, Element, Entry, Epoch, EpochId,
-    Error, Expiry, Hlc, KeyRange, Meta, Mode, NamespaceId, NodeId, Op, Outcome, Stamp, Test, TypedAction,
+    Action, ActionResult, Answer, Attributes, Body, Condition, Consistency, DataRequest, Element, Entry, Epoch,
+    EpochId, Error, Expiry, Hlc, KeyRange, Meta, Mode, NamespaceId, NodeId, Op, Outcome, Record, Stamp, Test,
+    TypedAction,
     deferred::Mark,
     number, receipt,
     row::{self, Writer},
@@ -178,6 +179,12 @@ impl ShownEnds {
         self.has_provisional.update(|has| has || end_ms >= RUNNING_MS);
         Some(self.now.in_cluster_time(end_ms))
     }
+}
+
+/// Returns the record of a value that a waiting write has changed. It has no version yet.
+pub(super) fn waiting_record(value: Bytes, end_ms: Option<u64>) -> Record {
+    let attributes = Attributes { expiry: end_ms.map(Expiry::At), revisions: None };
+    Record { stamp: Stamp::default(), body: Body::new(value, attributes) }
 }
 
 pub(crate) fn error_of(cluster: &Cluster, fault: Fault) -> Error {
@@ -357,11 +364,8 @@ fn answer_with(
                     Target::Key(key) | Target::Life(key) => key,
                     Target::Element(element) | Target::Receipt(element, _) => element.name,
                 };
-                let entries = Vec::from_iter(shown.value.map(|value| Entry { key, stamp: Stamp::default(), value }));
-                let expiry = ends.of(shown.deadline_ms.filter(|_| !entries.is_empty())).map(Expiry::At);
-                let attributes =
-                    Vec::from_iter(expiry.map(|expiry| (0, Attributes { expiry: Some(expiry), revisions: None })));
-                *result = ActionResult::Read { entries, attributes, more: false, total: None };
+                let found = shown.value.map(|value| (key, waiting_record(value, ends.of(shown.deadline_ms))));
+                *result = ActionResult::read(found.into_iter().collect(), false, false);
             }
         }
         _ => {

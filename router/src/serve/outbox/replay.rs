@@ -108,7 +108,6 @@ async fn drain(cluster: &Cluster, outbox: &Outbox) {
             most: REPLAYED.get(),
             unfit: None,
             copies: BTreeSet::new(),
-            refused: BTreeSet::new(),
             rewritten: Rewritten::default(),
             kept_lives: KeptLives::default(),
         };
@@ -156,8 +155,6 @@ pub(super) struct Drain<'a> {
     unfit: Option<u64>,
     /// The entries that the log has skipped, because another copy had run.
     copies: BTreeSet<u64>,
-    /// The refusals in the answer to the last question for a mark.
-    pub(super) refused: BTreeSet<u64>,
     pub(super) rewritten: Rewritten,
     pub(super) kept_lives: KeptLives,
 }
@@ -479,15 +476,15 @@ impl Drain<'_> {
                     .await;
             }
         }
-        if is_question {
-            self.refused = mark.refused.iter().map(|(number, _)| *number).collect();
-        }
         let causes = BTreeMap::from_iter(mark.causes);
         let mut refused = Vec::new();
         for (number, refusal) in mark.refused {
             let entry = self.outbox.rows.entry(&**cluster.strong.store(), number).map_err(|error| error.at(me))?;
             let cause = causes.get(&number).copied().unwrap_or_default();
-            let mut entry = entry.filter(|entry| entry.refusal.is_none());
+            // A further restore may bring back a state in which the write had been refused for another reason.
+            let is_outdated =
+                |listed| listed == Refusal::Replaced && refusal != listed && self.outbox.is_in_doubt(cluster);
+            let mut entry = entry.filter(|entry| entry.refusal.is_none_or(is_outdated));
             if entry.is_none() && self.outbox.is_in_doubt(cluster) {
                 let is_new = !is_question && number > after;
                 entry = self.undone(number, is_new.then_some(cause)).map_err(|error| error.at(me))?;
@@ -496,8 +493,8 @@ impl Drain<'_> {
         }
         planted_bug!(cluster, RefusalsForgotten, refused.clear());
         // Readers at a site would lose the other part of such a write until the copy has it, perhaps for a whole outage.
-        let last_other =
-            refused.iter().filter(|(entry, _)| entry.cause.otherwise_ran).map(|(entry, _)| entry.number).max();
+        let has_other = |entry: &&Entry| entry.cause.otherwise_ran && entry.namespace == place.present;
+        let last_other = refused.iter().map(|(entry, _)| entry).filter(has_other).map(|entry| entry.number).max();
         if let Some((copy, last)) = cluster.copy(name).zip(last_other)
             && copy.refusal_of(last).is_none()
             && copy.held()?.mark < last

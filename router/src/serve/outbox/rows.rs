@@ -62,7 +62,7 @@ const RUN_AGAIN: u8 = b'g';
 const HISTORY: u8 = b'h';
 
 /// The fields of an entry that feature level 6 has added.
-type EntryTail = (Terms, Vec<Action>, Cause, Option<Fingerprint>, u64);
+type EntryTail = (Terms, Vec<Action>, Cause, Option<Fingerprint>, u64, bool);
 
 /// A decided entry of a site, after the time of its decision.
 type Kept = (u64, Entry, Option<Terms>, Vec<Action>, Cause, u64, bool);
@@ -85,7 +85,7 @@ pub(super) struct Entry {
     pub(super) intent: Intent,
     pub(super) refusal: Option<Refusal>,
     /// What the node has seen. From feature level 6 on, this takes the place of the two lists of conditions. In the row, it follows
-    /// the other fields, together with the second part of the intent and the next three.
+    /// the other fields, together with the second part of the intent and the next four.
     #[serde(skip)]
     pub(super) terms: Option<Terms>,
     #[serde(skip)]
@@ -96,7 +96,7 @@ pub(super) struct Entry {
     /// The running time of the node at the ticket.
     #[serde(skip)]
     pub(super) running_ms: u64,
-    /// In a kept entry: whether the member of a later replay has lacked it.
+    /// At a site: whether the member of a later replay has lacked it, so that a mark may cover it without its data.
     #[serde(skip)]
     pub(super) is_skipped: bool,
 }
@@ -172,12 +172,13 @@ impl Entry {
     fn decode(key: &[u8], value: &Bytes) -> Result<Entry, StoreError> {
         let (mut entry, tail): (Entry, Option<EntryTail>) =
             frame::decode_with_tail(&layout::unguard(key, value)?).map_err(|error| READER.unreadable(&error))?;
-        if let Some((terms, otherwise, cause, certificate, running_ms)) = tail {
+        if let Some((terms, otherwise, cause, certificate, running_ms, is_skipped)) = tail {
             entry.terms = Some(terms);
             entry.intent.otherwise = otherwise;
             entry.cause = cause;
             entry.certificate = certificate;
             entry.running_ms = running_ms;
+            entry.is_skipped = is_skipped;
         }
         Ok(entry)
     }
@@ -293,7 +294,15 @@ impl Rows {
             Some(terms) => put(
                 batch,
                 key,
-                &(entry, terms, &entry.intent.otherwise, entry.cause, entry.certificate, entry.running_ms),
+                &(
+                    entry,
+                    terms,
+                    &entry.intent.otherwise,
+                    entry.cause,
+                    entry.certificate,
+                    entry.running_ms,
+                    entry.is_skipped,
+                ),
             ),
             None => put(batch, key, entry),
         }
@@ -381,12 +390,23 @@ impl Rows {
         self.keep_as(KEPT, batch, entry, now_ms);
     }
 
-    /// Keeps a refused entry that a client has run again.
-    pub(super) fn keep_run_again(&self, batch: &mut Batch, entry: &Entry, now_ms: u64) {
-        self.keep_as(RUN_AGAIN, batch, entry, now_ms);
+    /// Deletes a refused entry. If a client has run it again, a site keeps it from `kept_ms` on.
+    pub(super) fn dismiss(
+        &self,
+        batch: &mut Batch,
+        entry: &Entry,
+        departure: &Departure,
+        kept_ms: Option<u64>,
+        totals: &mut Totals,
+    ) {
+        self.delete(batch, entry, totals);
+        self.note_departure(batch, entry.number, departure);
+        if let Some(now_ms) = kept_ms {
+            self.keep_as(RUN_AGAIN, batch, entry, now_ms);
+        }
     }
 
-    /// Lists such an entry as refused once more.
+    /// Lists an entry that was run again as refused once more.
     pub(super) fn undo_run_again(&self, batch: &mut Batch, entry: &Entry, totals: &mut Totals) {
         for kind in [RUN_AGAIN, DEPARTED] {
             batch.delete(Family::Node, self.numbered_key(kind, entry.number));

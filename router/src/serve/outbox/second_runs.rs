@@ -148,6 +148,7 @@ impl Drain<'_> {
         self.book_restored(place).await?;
         self.copy_listed(copy, &record).await?;
 
+        let mut knows_lives = false;
         let mut from = 0;
         while let Some(first) =
             outbox.rows.kept(store, from).and_then(|mut kept| kept.next().transpose()).map_err(fault)?
@@ -162,9 +163,6 @@ impl Drain<'_> {
             self.send(place, 0, Vec::new(), 0).await?;
             let mark = self.known.map_or(0, |known| known.number);
             self.refuse_skipped(series, mark).await?;
-            if outbox.rows.last_kept(store, series).map_err(fault)? > mark {
-                self.kept_lives = self.lives_above(mark.max(series.base())).await?;
-            }
             while let Some(mark) = self.known.map(|known| known.number)
                 && let lost = self.lost(series, mark).map_err(fault)?
                 && let Some(refusal) = lost.first().map(closed)
@@ -174,6 +172,9 @@ impl Drain<'_> {
                     self.refuse_lost(lost, refusal).await?;
                 } else {
                     tracing::info!(namespace = %copy.name, writes = lost.len(), "the centre has lost writes, which run again");
+                    if !std::mem::replace(&mut knows_lives, true) {
+                        self.kept_lives = self.lives_above(mark.max(series.base())).await?;
+                    }
                     lost.iter().for_each(|entry| self.rewritten.note(entry));
                     self.replay(place, mark, lost).await?;
                 }
@@ -277,7 +278,8 @@ impl Drain<'_> {
         listed.map_err(|error| error.at(self.cluster.config.me))
     }
 
-    /// Takes the writes off the list that an earlier restore had undone, and that this one has brought back.
+    /// Takes the writes off the list that an earlier restore had undone, and that this one has brought back. Their series had
+    /// ended with that restore, so its mark covers only writes that were decided before.
     async fn book_restored(&mut self, place: impl Fn(Series) -> Place) -> Result<(), Error> {
         let Drain { cluster, outbox, .. } = *self;
         let fault = |error: StoreError| error.at(cluster.config.me);
@@ -294,13 +296,18 @@ impl Drain<'_> {
                     self.known = None;
                     self.send(place(series), 0, Vec::new(), 0).await?;
                 }
-                // A mark passes a refused write only after its copy.
-                if self.known.is_none_or(|mark| mark.number < entry.number) || self.refused.contains(&entry.number) {
+                if self.known.is_none_or(|mark| mark.number < entry.number) {
+                    continue;
+                }
+                if entry.is_skipped {
+                    self.refuse(vec![(entry, Some(Refusal::MayHaveRun))], false).await?;
                     continue;
                 }
 
                 let _turn = outbox.turn.lock().await;
-                if outbox.rows.entry(&**cluster.strong.store(), entry.number).map_err(fault)?.is_some() {
+                // The answer may have had another refusal of it.
+                if outbox.rows.entry(&**cluster.strong.store(), entry.number).map_err(fault)?.as_ref() == Some(&entry)
+                {
                     let mut batch = Batch::new();
                     let mut totals = outbox.totals();
                     outbox.rows.delete(&mut batch, &entry, &mut totals);

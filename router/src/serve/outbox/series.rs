@@ -2,6 +2,8 @@
 //!
 //! A disk may have gone back, so each start begins a series of its own. A virtual machine may even resume from an old image of its
 //! memory. The centre's mark is then ahead of all that the process has sent.
+//!
+//! A restore at the centre also ends a series. Its mark thus never passes a write that was refused as `replaced`.
 
 use duet_proto::{planted_bug, sites::Series};
 
@@ -11,8 +13,9 @@ use crate::cluster::Cluster;
 impl Outbox {
     /// Gives the next write a number of a new series. The caller has the turn.
     pub(super) fn begin_series(&self, cluster: &Cluster) {
+        let held = cluster.copy(&self.rows.name).and_then(|copy| copy.held().ok());
         self.progress.send_modify(|progress| {
-            let last = Series::of(progress.totals.last);
+            let last = Series::of(progress.totals.last.max(held.map_or(0, |held| held.replaced_up_to)));
             planted_bug!(
                 cluster,
                 SitesKeepTheirSeries,

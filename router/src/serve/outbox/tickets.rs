@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duet_proto::{
-    Error, KeyRange, Mode, NamespaceId, NamespaceName, NodeId,
+    Error, KeyRange, NamespaceId, NamespaceName, NodeId,
     deferred::{
         DeferredWrite, DetailedPage, Handling, OutboxPage, OutboxRequest, PageSummary, Replay, ReplayedWrite, Ticket,
         refusal_keys,
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     catalog::NamespaceRecord,
-    cluster::{Cluster, copies::SiteCopy, engines},
+    cluster::{Cluster, engines},
     serve::Serving,
 };
 
@@ -57,7 +57,7 @@ pub(crate) async fn answer(
     };
 
     let (mut from, to) = match request {
-        OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun(number) => {
+        OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun { number, .. } => {
             read(OutboxRequest::Find(number)).await?.writes.iter().try_for_each(DeferredWrite::check_refused)?;
             (number, number)
         }
@@ -74,7 +74,7 @@ pub(crate) async fn answer(
         let mut page = read(OutboxRequest::List { from, limit, only_refused: true }).await?;
         page.writes.retain(|write| write.ticket.number <= to);
         dismissed += page.writes.len() as u64;
-        tickets.dismiss(cluster, name, page.writes, matches!(request, OutboxRequest::DismissAsRun(_))).await?;
+        tickets.dismiss(cluster, name, page.writes, request).await?;
         match page.next.filter(|next| *next <= to) {
             Some(next) => from = next,
             None => return Ok(summary(PageSummary { dismissed, ..PageSummary::default() })),
@@ -249,10 +249,11 @@ impl Tickets {
         cluster: &Cluster,
         name: &NamespaceName,
         writes: Vec<DeferredWrite>,
-        was_run_again: bool,
+        request: OutboxRequest,
     ) -> Result<(), Error> {
         let fault = |error: StoreError| error.at(cluster.config.me);
         let store = &**cluster.strong.store();
+        let was_run_again = matches!(request, OutboxRequest::DismissAsRun { .. });
         if let Some(record) = &self.record {
             let stub = (was_run_again && is_site(self.node)).then_some(crate::serve::sites::DISMISSED_AS_RUN);
             let copies = writes.iter().map(|write| (write.ticket.number, stub.clone())).collect();
@@ -264,24 +265,22 @@ impl Tickets {
         let mut batch = Batch::new();
         let mut totals = outbox.totals();
         let namespace = self.record.as_ref().map(|record| record.id).unwrap_or_default();
-        // An eventual run at a site is a new entry, which the site keeps anyway.
-        let is_strong = |copy: Arc<SiteCopy>| copy.held().is_ok_and(|held| held.cursor.mode() == Mode::Strong);
-        let keeps = was_run_again && cluster.copy(name).is_some_and(is_strong);
+        let keeps = matches!(request, OutboxRequest::DismissAsRun { is_in_outbox: false, .. })
+            && cluster.copy(name).is_some();
         for write in writes {
             let number = write.ticket.number;
+            let departure = Departure::new(&write.intent, write.deferred_ms, namespace, was_run_again);
             match outbox.rows.entry(store, number).map_err(fault)? {
                 Some(entry) => {
-                    outbox.rows.delete(&mut batch, &entry, &mut totals);
-                    if keeps {
-                        outbox.rows.keep_run_again(&mut batch, &entry, cluster.clock.latest_ms());
-                    }
+                    let kept_ms = keeps.then(|| cluster.clock.latest_ms());
+                    outbox.rows.dismiss(&mut batch, &entry, &departure, kept_ms, &mut totals);
+                }
+                None if self.counts(store, &write).map_err(fault)? => {
+                    outbox.rows.note_departure(&mut batch, number, &departure)
                 }
                 // Another client has dismissed it meanwhile.
-                None if !self.counts(store, &write).map_err(fault)? => continue,
                 None => {}
             }
-            let departure = Departure::new(&write.intent, write.deferred_ms, namespace, was_run_again);
-            outbox.rows.note_departure(&mut batch, number, &departure);
         }
         outbox.write(cluster, batch, totals).map_err(fault)?;
         drop(turn);

@@ -39,6 +39,8 @@ const WRITERS: [NodeId; 5] =
     [NodeId(u32::MAX - 4), NodeId(u32::MAX - 3), NodeId(u32::MAX - 2), NodeId(u32::MAX - 1), NodeId(u32::MAX)];
 /// The pause between two looks at the link, while the fate of an end depends on it.
 const LINK_PAUSE_MS: u64 = 1000;
+/// The longest wait for the log to end the values of a replay.
+const ENDING_MS: u64 = 30_000;
 
 /// What a watcher knows of an outbox.
 #[derive(Clone, Copy)]
@@ -112,11 +114,19 @@ pub(super) async fn answer(
         is_linked && outbox.totals().waiting == 0
     };
     planted_bug!(cluster, AssumedEndsStay, position.has_assumed_end = false);
+    let fault = |fault| error_of(cluster, fault);
+    let mut hides_ended = position.has_assumed_end;
+    planted_bug!(cluster, WatchersSeeEndedValues, hides_ended = false);
     if position.has_assumed_end && is_settled() {
-        return Err(compacted("a counter, a set or a map has ended during an outage, and may have been renewed"));
+        // A new beginning would show the values that the last replays have brought, and that the log has not ended yet.
+        let first_ms = first_end(&outbox, &**cluster.strong.store(), namespace, 0).map_err(fault)?;
+        let emptied_ms = progress.borrow().emptied_ms;
+        let is_ending = first_ms.is_some_and(|first_ms| first_ms <= emptied_ms + LINK_PAUSE_MS);
+        if !(hides_ended && is_ending && now.time_ms < emptied_ms + ENDING_MS) {
+            return Err(compacted("a counter, a set or a map has ended during an outage, and may have been renewed"));
+        }
     }
 
-    let fault = |fault| error_of(cluster, fault);
     let mut hold_ms = if position.has_assumed_end { LINK_PAUSE_MS } else { u64::MAX };
     for from_ms in position.unended_ms {
         let next_end_ms = first_end(&outbox, &**cluster.strong.store(), namespace, from_ms).map_err(fault)?;
@@ -184,7 +194,7 @@ pub(super) async fn answer(
         Target::Element(element) => has_types && watch.range.contains(&element.key),
         Target::Receipt(..) | Target::Life(_) => false,
     });
-    if show(&rows, page, targets, &ended, seen_writer).map_err(fault)? {
+    if show(&rows, page, targets, &ended, seen_writer, hides_ended).map_err(fault)? {
         // The next page may have further outdated events.
         position.undecided = position.undecided.min(position.untold - 1);
     }
@@ -298,13 +308,14 @@ fn add_ended(
 /// Gives the events of the replica their shown values, and adds one for each of `targets`. Some of these have `ended`.
 ///
 /// `seen_writer` is that of the outbox, if the watcher has seen writes while they were waiting. Their events must not take it back
-/// to earlier values. Returns whether the page had such events.
+/// to earlier values. Returns whether the page had such events. With `hides_ended`, no event shows an element whose TTL is over.
 fn show(
     rows: &Overlaid<'_>,
     page: &mut WatchPage,
     targets: BTreeSet<Target>,
     ended: &BTreeSet<Target>,
     seen_writer: Option<NodeId>,
+    hides_ended: bool,
 ) -> Result<bool, Fault> {
     let mut was_outdated = false;
     for event in &mut page.events {
@@ -314,10 +325,11 @@ fn show(
             _ => continue,
         };
         let is_waiting = rows.waiting(&target.bytes())?.is_some();
-        if is_waiting || Some(stamp.node) == seen_writer {
+        let is_own = Some(stamp.node) == seen_writer;
+        if is_waiting || is_own || hides_ended && matches!(target, Target::Element(_)) {
             let shown = event_of(rows, target, matches!(event, WatchEvent::Changed(change) if change.expired))?;
             if is_waiting || value_of(&shown) != value_of(event) {
-                was_outdated |= !is_waiting;
+                was_outdated |= is_own && !is_waiting;
                 *event = shown;
             }
         }

@@ -108,6 +108,8 @@ planted! {
     an_addition_that_outlives_its_ttl: site_marks, Router::SiteAdditionsOutliveTtls, ["outlived its TTL"];
     a_second_run_that_a_restore_loses: site_disasters, Router::SitesForgetWritesRunAgain, ["after a second restore"];
     a_refusal_that_a_restore_has_booked: site_disasters, Router::SitesListRestoredWrites, ["has brought back"];
+    a_mark_that_passes_a_replaced_write: site_disasters, Router::SeriesSpanRestores, ["a later write"];
+    an_expired_cart_that_returns: site_marks, Router::WatchersSeeEndedValues, ["has ended before"];
     a_ttl_that_counts_a_downtime: site_marks, Router::TtlsCountByLaggingTime, ["has ended early"];
     a_cart_that_ends_between_second_runs: site_disasters, Router::SecondRunsEndRenewedValues, ["of a renewed cart"];
     a_site_that_shows_a_page: chain, Router::SitesShowPages, ["half of a transaction"];

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duet_client::{Check, Element, Fate, KeyRange, Namespace, Refusal, Submitted, Ticket};
-use duet_proto::{Grant, Grantee, NodeId, Right, portion::Shrunk};
+use duet_proto::{Grant, Grantee, NodeId, Right, portion::Shrunk, sites::Series};
 use tokio::time::{sleep, timeout};
 
 use super::{Office, Shop, contents, ttls};
@@ -86,6 +86,7 @@ pub fn run_site_marks(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
         ttls::outlive(&office, &mut shop, seed).await?;
         if !seed.is_multiple_of(3) {
             ttls::limit_a_rate(&office, &shop).await?;
+            ttls::abandon_a_cart(&office, &shop).await?;
             ttls::miss_a_night(&office, &mut shop, seed).await?;
             fill_a_batch(&office, &shop).await?;
         }
@@ -314,6 +315,27 @@ async fn restore(office: &Office, shop: &Shop) -> Result<(), String> {
     office.await_equal(shop).await?;
     has_count(&office.stock, "restored", Some(10)).await?;
 
+    let await_refusals = async |refusals: usize, when: &str| {
+        for stock in [&office.stock, &stock] {
+            until(async || {
+                let listed = stock.deferred().all().await.map_err(text)?;
+                let replaced = listed.iter().filter(|write| write.refusal == Some(Refusal::Replaced)).count();
+                check(replaced == refusals, &format!("{when}, a list has {replaced} of {refusals} refusals"))
+            })
+            .await?;
+        }
+        office.await_equal(shop).await
+    };
+    let later = Saved::take(&office.run.client).await?;
+    until(async || later.replace(&office.run.client).await).await?;
+    office.stock.put("replaced", "again").await.map_err(text)?;
+    // The shop takes this write only after it has reviewed the earlier ones.
+    office.await_equal(shop).await?;
+    let [old, new] = [undone, book("reviewed").await?].map(|ticket| Series::of(ticket.number));
+    // The copies of the refusals would hide that, but the office keeps only so many.
+    check(old < new, "a later write raises the mark above a replaced one")?;
+    await_refusals(2, "after a restore with a later write").await?;
+
     // One write is run again at the shop, and one at the office.
     let listed = stock.deferred().all().await.map_err(text)?;
     stock.run_again(listed.iter().find(|write| write.ticket == undone).ok_or("no refusal")?).await.map_err(text)?;
@@ -326,20 +348,12 @@ async fn restore(office: &Office, shop: &Shop) -> Result<(), String> {
 
     // The first snapshot is older than the refusals. The other one has a write, which must not be run again then.
     for (saved, refusals, when) in [
-        (&saved, 3, "after a second restore"),
-        (&newer, 2, "after a restore has brought back a write"),
-        (&saved, 3, "in the end"),
+        (&saved, 4, "after a second restore"),
+        (&newer, 3, "after a restore has brought back a write"),
+        (&saved, 4, "in the end"),
     ] {
         until(async || saved.replace(&office.run.client).await).await?;
-        for stock in [&office.stock, &stock] {
-            until(async || {
-                let listed = stock.deferred().all().await.map_err(text)?;
-                let replaced = listed.iter().filter(|write| write.refusal == Some(Refusal::Replaced)).count();
-                check(replaced == refusals, &format!("{when}, a list has {replaced} of {refusals} refusals"))
-            })
-            .await?;
-        }
-        office.await_equal(shop).await?;
+        await_refusals(refusals, when).await?;
     }
     Ok(())
 }

@@ -82,6 +82,41 @@ pub(super) async fn limit_a_rate(office: &Office, shop: &Shop) -> Result<(), Str
     await_expiry(&mut watch).await
 }
 
+/// A cart begins and ends at a shop without a link. Its watcher never sees it again.
+pub(super) async fn abandon_a_cart(office: &Office, shop: &Shop) -> Result<(), String> {
+    let key = "abandoned";
+    let stock = shop.namespace("stock")?;
+    let mut watch =
+        stock.with_deferred().watch(KeyRange::key(key)).with_types().restarting().start().await.map_err(text)?;
+    shop.machine.set_link(false);
+    drop(stock.batch().add_member(key, "tea").expire(key, NOTICE).run_or_defer().await.map_err(text)?);
+    let mut next_has_tea = async || loop {
+        match watch.next().await.ok_or("a watch has ended")?.map_err(text)? {
+            Event::ElementChanged(change) => return Ok::<_, String>(change.value.is_some()),
+            Event::PresentItem(_) => return Ok(true),
+            _ => {}
+        }
+    };
+    while !next_has_tea().await? {}
+    while next_has_tea().await? {}
+
+    shop.machine.set_link(true);
+    let returns = async {
+        while !next_has_tea().await? {}
+        Err("a watcher sees a cart that has ended before".into())
+    };
+    let settles = async {
+        office.await_equal(shop).await?;
+        sleep(2 * NOTICE).await;
+        Ok(())
+    };
+    tokio::select! {
+        biased;
+        returned = returns => returned,
+        settled = settles => settled,
+    }
+}
+
 async fn await_expiry(watch: &mut Changes) -> Result<(), String> {
     loop {
         if let Event::Changed(change) = watch.next().await.ok_or("a watch has ended")?.map_err(text)?
