@@ -441,3 +441,33 @@ impl Namespace {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use duet_proto::{
+        Element,
+        deferred::{Intent, Refusal},
+    };
+
+    use super::*;
+
+    #[test]
+    fn each_addition_of_a_second_run_has_an_id_for_30_days() {
+        let add = |id: Option<&'static str>| TypedAction::addition(Element::counter("tea"), -2, id.map(Into::into));
+        let intent =
+            Intent { changes: [None, Some("order-7")].map(add).map(Action::Typed).into(), ..Intent::default() };
+        let write =
+            DeferredWrite::new(Ticket { node: NodeId(3), number: 17 }, None, 5, intent, Some(Refusal::Changed));
+
+        let op = repeatable(&write, &[], limits::LONGEST_ADDITION_ID_MS);
+        let id = |action: &Action| match action {
+            Action::Typed(TypedAction::AddOnce { id, keep_ms, .. }) => {
+                Some((id.clone(), keep_ms / (24 * 3600 * 1000)))
+            }
+            _ => None,
+        };
+        let ids = Vec::from_iter(op.actions().iter().filter_map(id));
+        assert_eq!(ids, [("deferred/3-17/5/0".into(), 30), ("order-7".into(), 30)]);
+        assert_eq!(op.validate(limits::VALUE_DEFAULT), Ok(()));
+    }
+}

@@ -619,12 +619,14 @@ impl Router {
 
     /// Returns a function that tells whether the catalog has a start of a node that the disk of a process lacks. It does
     /// not keep the router alive.
-    pub fn superseded_starts(&self) -> impl Fn(NodeId, DiskId, Process) -> bool + Send + Sync + 'static {
+    pub fn superseded_starts(
+        &self,
+    ) -> impl Fn(NodeId, DiskId, Process, &[(Process, u64)]) -> bool + Send + Sync + 'static {
         let cluster = Arc::downgrade(&self.cluster);
-        move |node, disk, process| {
+        move |node, disk, process, earlier_starts| {
             let Some(cluster) = cluster.upgrade() else { return false };
             planted_bug!(cluster, SupersededStartsSpeak, return false);
-            plan::level::is_superseded(&cluster.view(), node, disk, process)
+            plan::level::is_superseded(&cluster.view(), node, disk, process, earlier_starts)
         }
     }
 

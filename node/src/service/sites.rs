@@ -89,6 +89,11 @@ impl SiteCall<'_> {
         result
     }
 
+    /// Returns whether the site was removed, and its connection is about to end. It must not take that for the loss of a grant.
+    fn is_removed(self) -> bool {
+        self.service.node.router().view().is_withdrawn(&self.client.requester().who)
+    }
+
     /// Checks the permissions and quotas for an operation.
     async fn enter(self, name: &NamespaceName, op: &Op) -> Result<Permit, Error> {
         let no_leases = |_| -> BoxFuture<'_, _> { Box::pin(async { Ok(Vec::new()) }) };

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use duet_gate::Policy;
 use duet_proto::{
     ClockSteps, DefaultQuota, NamespaceId, NamespaceInfo, NamespaceName, NamespacePolicy, NamespaceSettings, NodeId,
-    NodeInfo, NodePhase, Phase, RightsTable, Safeguards, Stamp,
-    enrolment::{EnrolledKey, Fingerprint, Invitation},
+    NodeInfo, NodePhase, Phase, RightsTable, Safeguards, Stamp, Who,
+    enrolment::{EnrolledKey, Fingerprint, Invitation, KeyOwner, server_of_admin},
     recovery::Generation,
 };
 use imbl::OrdMap;
@@ -372,12 +372,23 @@ impl View {
         self.active().map(info).collect()
     }
 
+    /// Returns whether a client can no longer connect: all its keys are revoked, or it was the administrator of a node that has left.
+    #[must_use]
+    pub fn is_withdrawn(&self, user: &Who) -> bool {
+        let Who::Client { name, .. } = user else { return false };
+        let is_own =
+            |key: &&Arc<EnrolledKey>| matches!(&key.owner, KeyOwner::Client { name: owner, .. } if owner == name);
+        let mut keys = self.enrolled.values().map(|entry| &entry.record).filter(is_own).peekable();
+        server_of_admin(name).is_some_and(|node| self.has_left(node))
+            || keys.peek().is_some() && keys.all(|key| key.revoked)
+    }
+
     /// Returns the names of the sites that have a valid key.
     #[must_use]
     pub fn sites(&self) -> std::collections::BTreeSet<&str> {
         let keys = self.enrolled.values().map(|entry| &*entry.record).filter(|key| !key.revoked);
         keys.filter_map(|key| match &key.owner {
-            duet_proto::enrolment::KeyOwner::Client { name, role: duet_proto::Role::Site } => Some(name.as_str()),
+            KeyOwner::Client { name, role: duet_proto::Role::Site } => Some(name.as_str()),
             _ => None,
         })
         .collect()

@@ -283,7 +283,10 @@ impl Inner {
 
         // A peer that only lags has registered its start before this node joined, so this node's catalog has that start.
         let is_later_start = cluster.boots.get(&node).is_none_or(|boot| *boot < start.process.boot)
-            || self.is_superseded.get().is_some_and(|is_superseded| is_superseded(node, start.disk, start.process));
+            || self
+                .is_superseded
+                .get()
+                .is_some_and(|is_superseded| is_superseded(node, start.disk, start.process, &[]));
         let is_certain = start.registered && is_later_start;
         match is_certain {
             // Only a majority may end a node. This node could be the last one of a cluster that was given up.
@@ -352,11 +355,10 @@ impl Inner {
 
     /// Returns whether the catalog or the known positions contradict a start of a peer, or one of its earlier starts.
     fn has_other_history(&self, node: NodeId, start: &Beginning, earlier_starts: &[(Process, u64)]) -> bool {
-        let known_boot = self.cluster.borrow().as_ref().and_then(|cluster| cluster.boots.get(&node).copied());
-        let earlier = earlier_starts.iter().map(|(process, _)| *process);
-        let mut processes = earlier.filter(|process| Some(process.boot) == known_boot).chain([start.process]);
-        if let Some(is_superseded) = self.is_superseded.get()
-            && processes.any(|process| is_superseded(node, start.disk, process))
+        if self
+            .is_superseded
+            .get()
+            .is_some_and(|is_superseded| is_superseded(node, start.disk, start.process, earlier_starts))
         {
             return true;
         }

@@ -167,7 +167,8 @@ impl Sorter {
 /// Received signals that may wait for their reader. Further ones are dropped.
 const SIGNALS: usize = 256;
 
-type IsSuperseded = dyn Fn(NodeId, DiskId, Process) -> bool + Send + Sync;
+/// Its last argument has the earlier starts of the process, each with its end.
+type IsSuperseded = dyn Fn(NodeId, DiskId, Process, &[(Process, u64)]) -> bool + Send + Sync;
 
 struct Inner {
     config: PeersConfig,
@@ -366,7 +367,10 @@ impl Peers {
 
     /// Refuses from now on the processes for which `is_superseded` holds, unless they are registered. Their disks lack a
     /// start that the catalog has. Only the first call counts.
-    pub fn refuse_superseded(&self, is_superseded: impl Fn(NodeId, DiskId, Process) -> bool + Send + Sync + 'static) {
+    pub fn refuse_superseded(
+        &self,
+        is_superseded: impl Fn(NodeId, DiskId, Process, &[(Process, u64)]) -> bool + Send + Sync + 'static,
+    ) {
         let _ = self.0.is_superseded.set(Box::new(is_superseded));
     }
 

@@ -95,7 +95,7 @@ impl SiteCall<'_> {
         let other = || Some(self.grants(&router.view())).filter(|grants| grants.digest() != known);
         other()?;
         router.refresh_view(Instant::now() + self.deadline.timeout / 4).await.ok()?;
-        other()
+        other().filter(|_| !self.is_removed())
     }
 
     fn grants(self, view: &View) -> Grants {

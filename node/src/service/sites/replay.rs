@@ -83,6 +83,7 @@ impl SiteCall<'_> {
                 let check = |part: Intent| part.check().and(self.permit(name, &part.to_op()));
                 match std::iter::once(intent).chain(seen).try_for_each(check) {
                     Ok(()) if !reads && !has_surplus => {}
+                    Err(error @ Error::Denied(_)) if self.is_removed() => return Err(error),
                     Err(Error::Denied(_)) => return refused(Refusal::Denied),
                     Err(error) if error.class() == Class::Retry => return Err(error),
                     _ => return refused(Refusal::Invalid),

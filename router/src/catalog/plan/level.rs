@@ -31,9 +31,19 @@ pub(crate) fn report_build(view: &View, me: NodeId, report: &BuildRecord) -> Opt
 }
 
 /// Returns whether the catalog has a start of a node that the disk of this process lacks, so that it will be refused.
-pub(crate) fn is_superseded(view: &View, node: NodeId, disk: DiskId, process: Process) -> bool {
+/// Of its earlier starts, only the one with the catalog's number can tell that.
+pub(crate) fn is_superseded(
+    view: &View,
+    node: NodeId,
+    disk: DiskId,
+    process: Process,
+    earlier_starts: &[(Process, u64)],
+) -> bool {
     let record = view.nodes.get(&node).map(|entry| &entry.record).filter(|record| record.disk == disk);
-    record.is_some_and(|record| record.boot > process.boot || refuse_copy(view, node, process).is_some())
+    record.is_some_and(|record| {
+        let earlier = earlier_starts.iter().map(|(start, _)| *start).filter(|start| start.boot == record.boot);
+        record.boot > process.boot || earlier.chain([process]).any(|start| refuse_copy(view, node, start).is_some())
+    })
 }
 
 /// Returns why this process must end, if another process has reported the same start of this node.
@@ -228,6 +238,23 @@ mod tests {
         store.register(2, 3);
         assert!(!store.commit(&last));
         assert_eq!(blocking(&store), nodes(&[2]));
+    }
+
+    #[test]
+    fn only_a_start_that_its_disk_lacks_supersedes_a_process() {
+        let mut store = at(LAST);
+        start(&mut store, 1, 2, NEXT, LAST);
+        let process = |(boot, word)| Process { boot: Boot(boot), word };
+        let is_refused = |present, earlier: &[_]| {
+            let earlier = Vec::from_iter(earlier.iter().map(|start| (process(*start), 0)));
+            is_superseded(&store.view(), NodeId(1), DiskId(1), process(present), &earlier)
+        };
+
+        assert!(!is_refused((2, 0), &[(1, 7)]), "its greeting has taken longer than its registration");
+        assert!(!is_refused((3, 9), &[(1, 7), (2, 0)]));
+        assert!(is_refused((1, 7), &[]));
+        assert!(is_refused((2, 8), &[(1, 7)]));
+        assert!(is_refused((3, 9), &[(1, 7), (2, 8)]));
     }
 
     #[test]

@@ -45,8 +45,12 @@ fn change_table(
 ///
 /// A user without a password in the rights table of a namespace is the same person. Tables can be large, so each transaction
 /// changes one of them. The keys come last, because administrators who withdraw themselves lose their connection then.
+/// Those of a site come first: it would drop its copies without its grants, and refuse its waiting writes.
 pub(super) fn withdraw(view: &View, user: &str, now_ms: u64) -> Result<Option<Plan>, Error> {
     let keys = enrolment::revoke_client(view, user, None, now_ms);
+    if view.sites().contains(user) {
+        return Ok(keys);
+    }
     let has_user = |table: &RightsTable| table.users.get(user).is_some_and(|user| user.password.is_none());
     let of_namespaces = view.rights_tables().into_iter().filter(|(_, table)| has_user(table));
     let of_cluster = view.cluster().filter(|table| table.users.contains_key(user)).map(|_| None);
@@ -69,4 +73,35 @@ fn begin(view: &View, name: Option<&NamespaceName>, goal: Goal) -> Result<(Names
     refuse_system(name)?;
     let entry = find(view, name)?;
     Ok((entry.record.id, Plan::new(goal).compare(Key::Namespace(name.clone()), Some(entry.stamp))))
+}
+
+#[cfg(test)]
+mod tests {
+    use duet_proto::{
+        Role,
+        enrolment::{EnrolledKey, Fingerprint, KeyOwner},
+    };
+
+    use super::*;
+    use crate::catalog::plan::tests::Store;
+
+    #[test]
+    fn a_site_loses_its_key_before_its_grants_and_a_client_after_them() {
+        for (role, first) in [(Role::Site, (false, true)), (Role::Client, (true, false))] {
+            let mut store = Store::founded();
+            let owner = KeyOwner::Client { name: "shop".into(), role };
+            let key = EnrolledKey { owner, invitation: None, since_ms: 0, revoked: false };
+            assert!(store.commit(&Plan::new(Goal::Done).put(Key::Enrolled(Fingerprint::of(b"key")), &key)));
+            let added = change_rights(&store.view(), None, &RightsChange::AddUser("shop".into(), None)).unwrap();
+            assert!(store.commit(&added));
+
+            let mut step = || {
+                assert!(store.commit(&withdraw(&store.view(), "shop", 0).unwrap().unwrap()));
+                let view = store.view();
+                let has_key = view.enrolled.values().any(|entry| !entry.record.revoked);
+                (has_key, view.cluster().is_some_and(|table| table.users.contains_key("shop")))
+            };
+            assert_eq!([step(), step()], [first, (false, false)]);
+        }
+    }
 }

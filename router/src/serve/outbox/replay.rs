@@ -14,9 +14,9 @@ use std::{
 };
 
 use duet_proto::{
-    DataRequest, Error, Mode, NamespaceId, NodeId, Outcome, Recorded, Who,
+    DataRequest, Error, Mode, NamespaceId, NodeId, Outcome, Recorded,
     deferred::{Era, Failed, Handling, Mark, MarkId, Refusal, Replay, ReplayedWrite},
-    enrolment::{EnrolledKey, Fingerprint, KeyOwner, server_of_admin},
+    enrolment::Fingerprint,
     planted_bug,
     portion::Portion,
     sites::Series,
@@ -35,7 +35,7 @@ use super::{
     ttls::{self, Timed},
 };
 use crate::{
-    catalog::{NamespaceRecord, NamespaceState, View},
+    catalog::{NamespaceRecord, NamespaceState},
     cluster::{
         Cluster,
         copies::SiteCopy,
@@ -389,7 +389,7 @@ impl Drain<'_> {
                 client.requester().who != entry.user
             });
             let (client, is_withdrawn) = client.get_or_insert_with(|| {
-                (cluster.gate().context(entry.requester()), is_withdrawn(&cluster.view(), &entry.user))
+                (cluster.gate().context(entry.requester()), cluster.view().is_withdrawn(&entry.user))
             });
             let is_revoked = match entry.certificate {
                 Some(certificate) if let Some(known) = revoked.get(&certificate) => *known,
@@ -585,14 +585,4 @@ impl Drain<'_> {
             client.record_replay(&self.outbox.rows.name, &entry.intent.to_op(), refusal.map_or("ok", Refusal::code));
         }
     }
-}
-
-/// Returns whether a client can no longer connect: all its keys are revoked, or it was the administrator of a node that has left.
-fn is_withdrawn(view: &View, user: &Who) -> bool {
-    let Who::Client { name, .. } = user else { return false };
-    let is_own =
-        |key: &&Arc<EnrolledKey>| matches!(&key.owner, KeyOwner::Client { name: owner, .. } if owner == name);
-    let mut keys = view.enrolled.values().map(|entry| &entry.record).filter(is_own).peekable();
-    server_of_admin(name).is_some_and(|node| view.has_left(node))
-        || keys.peek().is_some() && keys.all(|key| key.revoked)
 }
