@@ -6,7 +6,7 @@ use std::{
 };
 
 use duet_proto::{
-    Action, ActionResult, BatchResult, Condition, Error, NodeId, Op, Outcome, RequestOptions, Stamp, TypedAction,
+    Action, ActionResult, BatchResult, Condition, Error, NodeId, Op, Outcome, RequestOptions, TypedAction,
     deferred::{DeferredWrite, Fate, OutboxPage, OutboxRequest, Ticket},
     limits,
     sites::{self, Series},
@@ -383,7 +383,7 @@ impl Namespace {
             return Err(Error::InvalidRequest { why: format!("the write {ticket} {state}") }.into());
         };
         let compares_locally = refused.intent.conditions.is_empty() && !conditions.is_empty();
-        let options = RequestOptions { compares_locally, ..RequestOptions::default() };
+        let options = RequestOptions { compares_locally, runs_again: ticket.number, ..RequestOptions::default() };
         let run = |kept_ms| self.handle.run_with(repeatable(refused, &conditions, kept_ms), &options);
         // The write stays listed if this client fails before the dismissal, or if a snapshot of that moment is restored.
         let ran = match run(limits::LONGEST_ADDITION_ID_MS).await {
@@ -398,11 +398,7 @@ impl Namespace {
         if let Some(ActionResult::If { held: false }) = result.results.first() {
             return Err(Error::CompareFailed { found: None }.into());
         }
-        let is_in_outbox = result.stamp == Stamp::default();
-        match self
-            .ask_to_dismiss(ticket.node, OutboxRequest::DismissAsRun { number: ticket.number, is_in_outbox })
-            .await
-        {
+        match self.ask_to_dismiss(ticket.node, OutboxRequest::DismissAsRun(ticket.number)).await {
             Ok(_) => Ok(result),
             Err(error) => {
                 let why = format!("the write has run, but may still be listed; dismiss {ticket}: {error}");

@@ -188,6 +188,10 @@ pub enum Planted {
     SitesListRestoredWrites,
     /// Continues the series of a site after a restore, so that its mark passes the writes which that restore has undone.
     SeriesSpanRestores,
+    /// Tells the centre only of a dismissal when a client of the site has run a refused write again.
+    SitesHideTheirRuns,
+    /// Takes the second run of an eventual write for a new write of the outbox.
+    SitesQueueRunsAgain,
     /// Shows a watcher the elements that a replay brings only to let them end.
     WatchersSeeEndedValues,
     /// Answers the fresh write of a site before its kept row is synced.

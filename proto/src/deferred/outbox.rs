@@ -130,19 +130,14 @@ pub enum OutboxRequest {
     /// Returns the nodes of which the namespace has refusals.
     Owners,
     /// Like `Dismiss`, for a write that the client has run again. Its fate is then `booked`.
-    DismissAsRun {
-        /// The number of the write.
-        number: u64,
-        /// Whether that run is in the outbox of a site, which keeps it through a restore of its centre.
-        is_in_outbox: bool,
-    },
+    DismissAsRun(u64),
 }
 
 impl OutboxRequest {
     /// Returns the same request for a node of 0.4.0, during an upgrade.
     #[must_use]
     pub fn for_last_release(self) -> OutboxRequest {
-        if let OutboxRequest::DismissAsRun { number, .. } = self { OutboxRequest::Dismiss(number) } else { self }
+        if let OutboxRequest::DismissAsRun(number) = self { OutboxRequest::Dismiss(number) } else { self }
     }
 }
 

@@ -12,7 +12,7 @@ use std::{borrow::Cow, time::Duration};
 use duet_gate::ClientContext;
 use duet_proto::{
     Age, Answer, Class, Consistency, DataRequest, Denial, Epoch, Error, Freshness, KeyRange, Meta, Missing, Mode, Op,
-    Outcome, RequestOptions, Right, WriteId, deferred::Defer,
+    Outcome, RequestOptions, Right, WriteId, deferred::Defer, planted_bug,
 };
 use duet_store::StoreError;
 use tokio::time::{Instant, timeout_at};
@@ -177,6 +177,12 @@ impl Call<'_> {
         let noted = noted.map_err(fault)?.flatten();
         let is_eventual = self.held.cursor.mode() == Mode::Eventual;
 
+        let mut runs_again = request.options.runs_again > 0;
+        planted_bug!(serving.cluster, SitesQueueRunsAgain, runs_again = false);
+        if runs_again {
+            outbox::check_listed(serving, &copy.name, request.options.runs_again)?;
+        }
+
         let was_sent = noted.is_some();
         let attempt = match (request.attempt, noted) {
             (_, Some(Attempt::Answered(outcome))) => {
@@ -207,6 +213,17 @@ impl Call<'_> {
         };
 
         match (result, client) {
+            // As a new write of the outbox, it would be listed beside its first run after a further restore.
+            (Err(Error::EpochChanged { mode: Mode::Eventual, .. }), _) if is_eventual && runs_again => {
+                match self.relay(None).await {
+                    Err(Error::EpochChanged { .. }) => Err(self.just_switched()),
+                    Err(error) => Err(error),
+                    Ok(answer) => {
+                        let _ = timeout_at(deadline, copy.refresh()).await;
+                        Ok(answer)
+                    }
+                }
+            }
             // The centre has not run the write, and never will under this number.
             (Err(Error::EpochChanged { mode: Mode::Eventual, .. }), Some(client)) if is_eventual => {
                 let mut request = request.clone();
@@ -260,12 +277,13 @@ impl Call<'_> {
             op if op.is_write() && !matches!(op, Op::Dismiss { .. }) => request.epoch = epoch,
             _ => {}
         }
-        let RequestOptions { freshness, counts_items, ref traceparent, .. } = self.request.options;
+        let RequestOptions { freshness, counts_items, compares_locally, ref traceparent, .. } = self.request.options;
         request.options = RequestOptions {
             namespace_id: Some(self.held.cursor.namespace),
             // The copy is the only fallback of a site.
             freshness: if freshness == Freshness::Default { freshness } else { Freshness::Quorum },
             counts_items,
+            compares_locally,
             traceparent: traceparent.clone(),
             ..RequestOptions::default()
         };

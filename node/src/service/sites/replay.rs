@@ -100,6 +100,10 @@ impl SiteCall<'_> {
 
     /// Returns the copy of a refusal under the name of the site. It must not pass for the write of another client.
     fn own_copy(self, name: &NamespaceName, ticket: Ticket, copy: &Bytes) -> Result<Bytes, Error> {
+        // This dismisses a write that was run again.
+        if copy.is_empty() {
+            return Ok(Bytes::new());
+        }
         let write = OutboxPage::from(frame::decode::<DetailedPage>(copy)?).writes.pop();
         let mut write =
             write.filter(|write| write.refusal.is_some()).ok_or_else(|| invalid("a copy has no refusal"))?;

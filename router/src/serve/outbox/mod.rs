@@ -286,6 +286,20 @@ pub(crate) fn check_history(serving: &Serving, name: &NamespaceName) {
     }
 }
 
+/// Refuses the second run of a write that a site no longer lists. A restore may just have brought its first run back.
+pub(crate) fn check_listed(serving: &Serving, name: &NamespaceName, number: u64) -> Result<(), Error> {
+    let cluster = &*serving.cluster;
+    let outbox = serving.outboxes.open(name);
+    if outbox.is_in_doubt(cluster) {
+        return Err(engines::changing(name, "this site is looking for the writes that its centre has lost"));
+    }
+    let entry = outbox.rows.entry(&**cluster.strong.store(), number).map_err(|error| error.at(cluster.config.me))?;
+    match entry.and_then(|entry| entry.refusal) {
+        Some(_) => Ok(()),
+        None => Err(Error::InvalidRequest { why: "the write has run, or was dismissed".into() }),
+    }
+}
+
 /// Returns the record with which the copy of a site says up to which number it contains the writes of the outbox.
 pub(crate) fn mark_of_copy(cluster: &Cluster, namespace: NamespaceId, number: u64) -> (bytes::Bytes, bytes::Bytes) {
     (Mark::key(mark_id(cluster, namespace, true), cluster.config.me), Mark { number, ..Mark::default() }.value())

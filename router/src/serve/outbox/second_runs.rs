@@ -183,6 +183,10 @@ impl Drain<'_> {
             from = series.end();
         }
 
+        // This history may have a second run of a write that was just listed.
+        if outbox.totals().refused > 0 {
+            outbox.ask_for_dismissals(cluster, copy).await?;
+        }
         self.known = None;
         self.kept_lives = KeptLives::default();
         copy.wanted.notify_one();

@@ -12,7 +12,7 @@ use duet_proto::{
         DeferredWrite, DetailedPage, Handling, OutboxPage, OutboxRequest, PageSummary, Replay, ReplayedWrite, Ticket,
         refusal_keys,
     },
-    frame,
+    frame, planted_bug,
     portion::{PAGE_BYTES, Portion},
     sites::is_site,
 };
@@ -57,7 +57,7 @@ pub(crate) async fn answer(
     };
 
     let (mut from, to) = match request {
-        OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun { number, .. } => {
+        OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun(number) => {
             read(OutboxRequest::Find(number)).await?.writes.iter().try_for_each(DeferredWrite::check_refused)?;
             (number, number)
         }
@@ -74,7 +74,7 @@ pub(crate) async fn answer(
         let mut page = read(OutboxRequest::List { from, limit, only_refused: true }).await?;
         page.writes.retain(|write| write.ticket.number <= to);
         dismissed += page.writes.len() as u64;
-        tickets.dismiss(cluster, name, page.writes, request).await?;
+        tickets.dismiss(cluster, name, page.writes, matches!(request, OutboxRequest::DismissAsRun(_))).await?;
         match page.next.filter(|next| *next <= to) {
             Some(next) => from = next,
             None => return Ok(summary(PageSummary { dismissed, ..PageSummary::default() })),
@@ -249,13 +249,15 @@ impl Tickets {
         cluster: &Cluster,
         name: &NamespaceName,
         writes: Vec<DeferredWrite>,
-        request: OutboxRequest,
+        was_run_again: bool,
     ) -> Result<(), Error> {
         let fault = |error: StoreError| error.at(cluster.config.me);
         let store = &**cluster.strong.store();
-        let was_run_again = matches!(request, OutboxRequest::DismissAsRun { .. });
+        let keeps = was_run_again && cluster.copy(name).is_some();
         if let Some(record) = &self.record {
-            let stub = (was_run_again && is_site(self.node)).then_some(crate::serve::sites::DISMISSED_AS_RUN);
+            let mut tells_run = keeps || was_run_again && is_site(self.node);
+            planted_bug!(cluster, SitesHideTheirRuns, tells_run &= !keeps);
+            let stub = tells_run.then_some(crate::serve::sites::DISMISSED_AS_RUN);
             let copies = writes.iter().map(|write| (write.ticket.number, stub.clone())).collect();
             send_copies(cluster, name, record, self.node, copies).await?;
         }
@@ -265,8 +267,6 @@ impl Tickets {
         let mut batch = Batch::new();
         let mut totals = outbox.totals();
         let namespace = self.record.as_ref().map(|record| record.id).unwrap_or_default();
-        let keeps = matches!(request, OutboxRequest::DismissAsRun { is_in_outbox: false, .. })
-            && cluster.copy(name).is_some();
         for write in writes {
             let number = write.ticket.number;
             let departure = Departure::new(&write.intent, write.deferred_ms, namespace, was_run_again);

@@ -109,6 +109,8 @@ planted! {
     a_second_run_that_a_restore_loses: site_disasters, Router::SitesForgetWritesRunAgain, ["after a second restore"];
     a_refusal_that_a_restore_has_booked: site_disasters, Router::SitesListRestoredWrites, ["has brought back"];
     a_mark_that_passes_a_replaced_write: site_disasters, Router::SeriesSpanRestores, ["a later write"];
+    a_run_that_counts_as_a_dismissal: site_disasters, Router::SitesHideTheirRuns, ["has undone the runs"];
+    a_run_that_counts_as_a_new_write: site_disasters, Router::SitesQueueRunsAgain, ["of a cart"];
     an_expired_cart_that_returns: site_marks, Router::WatchersSeeEndedValues, ["has ended before"];
     a_ttl_that_counts_a_downtime: site_marks, Router::TtlsCountByLaggingTime, ["has ended early"];
     a_cart_that_ends_between_second_runs: site_disasters, Router::SecondRunsEndRenewedValues, ["of a renewed cart"];

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duet_client::{Check, Element, Fate, KeyRange, Namespace, Refusal, Submitted, Ticket};
-use duet_proto::{Grant, Grantee, NodeId, Right, portion::Shrunk, sites::Series};
+use duet_proto::{Action, Grant, Grantee, NodeId, Right, portion::Shrunk, sites::Series};
 use tokio::time::{sleep, timeout};
 
 use super::{Office, Shop, contents, ttls};
@@ -154,6 +154,9 @@ pub fn run_site_disasters(seed: u64, planted: Option<Bug>) -> Result<(), Finding
         resume_an_image(&office, &mut shop).await?;
         miss_changes(&mut office, &shop).await?;
         restore(&office, &shop).await?;
+        if seed.is_multiple_of(2) {
+            restore_a_cart(&office, &shop).await?;
+        }
         lose_a_grant(&office, &mut shop).await?;
         recover(&mut office, &mut shop, seed).await?;
         shop.machine.crash()?;
@@ -346,14 +349,52 @@ async fn restore(office: &Office, shop: &Shop) -> Result<(), String> {
     until(async || check(matches!(stock.fate(ticket).await, Ok(Some(Fate::Booked))), "a dismissal stays unknown"))
         .await?;
 
-    // The first snapshot is older than the refusals. The other one has a write, which must not be run again then.
+    // The first snapshot is older than the refusals. The others have writes, which must not be run again then.
+    let with_runs = Saved::take(&office.run.client).await?;
     for (saved, refusals, when) in [
         (&saved, 4, "after a second restore"),
         (&newer, 3, "after a restore has brought back a write"),
-        (&saved, 4, "in the end"),
+        (&with_runs, 0, "after a restore with the runs"),
+        (&saved, 4, "after a restore has undone the runs"),
     ] {
         until(async || saved.replace(&office.run.client).await).await?;
         await_refusals(refusals, when).await?;
+    }
+    Ok(())
+}
+
+/// An eventual write is run again after a restore. A further restore brings its first run back.
+async fn restore_a_cart(office: &Office, shop: &Shop) -> Result<(), String> {
+    let carts = shop.namespace("carts")?;
+    let add = async |key: &'static str| {
+        until(async || carts.batch().add(key, 1).run().await.map_err(text)).await?;
+        office.await_equal(shop).await
+    };
+    let without = Saved::take(&office.run.client).await?;
+    add("shop-1/teas").await?;
+    let with = Saved::take(&office.run.client).await?;
+
+    for (saved, lost) in [(&without, 1), (&with, 0)] {
+        until(async || saved.replace(&office.run.client).await).await?;
+        office.stock.put("replaced", lost.to_string()).await.map_err(text)?;
+        office.carts.put("shop-1/replaced", lost.to_string()).await.map_err(text)?;
+        office.await_equal(shop).await?;
+        // The shop sends this write only after it has reviewed the earlier ones.
+        add("shop-1/reviewed").await?;
+
+        let mut listed = carts.deferred().all().await.map_err(text)?;
+        let is_tea = |change: &Action| matches!(change, Action::Typed(action) if action.key() == "shop-1/teas");
+        listed.retain(|write| write.intent.changes.iter().any(is_tea));
+        check(listed.len() == lost, &format!("a restore has lost {lost} writes of a cart, and lists {listed:?}"))?;
+        for write in &listed {
+            carts.run_again(write).await.map_err(text)?;
+        }
+        office.await_equal(shop).await?;
+        has_count(&carts, "shop-1/teas", Some(1)).await?;
+    }
+
+    for write in carts.deferred().all().await.map_err(text)? {
+        carts.dismiss_deferred(write.ticket).await.map_err(text)?;
     }
     Ok(())
 }
