@@ -285,12 +285,17 @@ impl Namespace {
     /// # Errors
     /// [`ClientError`], also if the node of the ticket does not answer. `Denied` if the client may not read the keys of the write.
     pub async fn deferred_write(&self, ticket: Ticket) -> Result<Option<DeferredWrite>, ClientError> {
+        Ok(self.find_listed(ticket).await?.writes.pop())
+    }
+
+    /// Returns a page with the write of a ticket, if it is listed. At the centre, no site can be asked.
+    async fn find_listed(&self, ticket: Ticket) -> Result<OutboxPage, ClientError> {
         if sites::is_site(ticket.node)
             && let Some(page) = self.ask_replicas(ticket.node, OutboxRequest::Find(ticket.number)).await
         {
-            return Ok(page.into_fate().and_then(Fate::into_write));
+            return Ok(page);
         }
-        Ok(self.fate(ticket).await?.and_then(Fate::into_write))
+        self.find_fate(ticket).await
     }
 
     /// Returns what has become of a ticket, or `None` if its node has given out no such ticket.
@@ -298,18 +303,23 @@ impl Namespace {
     /// # Errors
     /// As [`Namespace::deferred_write`]. If the node of the ticket is silent or lost, only a refusal can be told.
     pub async fn fate(&self, ticket: Ticket) -> Result<Option<Fate>, ClientError> {
+        Ok(self.find_fate(ticket).await?.into_fate())
+    }
+
+    async fn find_fate(&self, ticket: Ticket) -> Result<OutboxPage, ClientError> {
         let request = OutboxRequest::Find(ticket.number);
         match self.handle.outbox(ticket.node, ticket.node, request).await {
             Err(error) if error.class() == crate::Class::Retry || error.code() == "node_not_found" => {
-                match self.ask_replicas(ticket.node, request).await.map(OutboxPage::into_fate) {
-                    Some(None) if sites::is_site(ticket.node) => {
+                match self.ask_replicas(ticket.node, request).await {
+                    Some(page) if !page.writes.is_empty() => Ok(page),
+                    Some(_) if sites::is_site(ticket.node) => {
                         let why = format!("{ticket} is not listed as refused; only its site knows more about it");
                         Err(Error::InvalidRequest { why }.into())
                     }
-                    found => found.flatten().map(Some).ok_or(error),
+                    _ => Err(error),
                 }
             }
-            page => Ok(page?.into_fate()),
+            page => page,
         }
     }
 
@@ -361,12 +371,14 @@ impl Namespace {
     /// Its additions count once, also if it is run several times within 30 days.
     ///
     /// # Errors
-    /// As [`Batch::run`]. `CompareFailed` if a condition of the write does not hold, and `InvalidRequest` if the write still waits.
+    /// As [`Batch::run`]. `CompareFailed` if a condition of the write does not hold, `InvalidRequest` if the write still waits,
+    /// and `Compacted` if a restore has replaced the namespace meanwhile.
     pub async fn run_again(&self, write: &DeferredWrite) -> Result<BatchResult, ClientError> {
         self.run_again_if(write, Vec::new()).await
     }
 
-    /// The same with further conditions, such as the versions that a user has looked at. In an eventual namespace, one replica decides these.
+    /// The same with further conditions, such as the versions that a user has looked at. In an eventual namespace, one replica
+    /// decides these.
     ///
     /// # Errors
     /// As [`Namespace::run_again`].
@@ -377,29 +389,42 @@ impl Namespace {
     ) -> Result<BatchResult, ClientError> {
         let ticket = write.ticket;
         // This also shows that its node answers.
-        let present = self.deferred_write(ticket).await?;
-        let Some(refused) = present.as_ref().filter(|present| present.refusal.is_some()) else {
-            let state = if present.is_some() { "still waits" } else { "has run, or was dismissed" };
+        let OutboxPage { writes, summary, .. } = self.find_listed(ticket).await?;
+        let Some(refused) = writes.first().filter(|present| present.refusal.is_some()) else {
+            let state = if writes.is_empty() { "has run, or was dismissed" } else { "still waits" };
             return Err(Error::InvalidRequest { why: format!("the write {ticket} {state}") }.into());
         };
-        let compares_locally = refused.intent.conditions.is_empty() && !conditions.is_empty();
-        let options = RequestOptions { compares_locally, runs_again: ticket.number, ..RequestOptions::default() };
-        let run = |kept_ms| self.handle.run_with(repeatable(refused, &conditions, kept_ms), &options);
         // The write stays listed if this client fails before the dismissal, or if a snapshot of that moment is restored.
-        let ran = match run(limits::LONGEST_ADDITION_ID_MS).await {
-            // During an upgrade, a node of 0.4.0 refuses that time.
-            Err(ClientError::Cluster(Error::InvalidRequest { .. })) => run(limits::ADDITION_ID_MS).await,
-            ran => ran,
+        let (kept_ms, dismissal) = match summary.namespace {
+            Some(id) => (limits::LONGEST_ADDITION_ID_MS, OutboxRequest::DismissAsRun(ticket.number, id)),
+            None => (limits::ADDITION_ID_MS, OutboxRequest::Dismiss(ticket.number)),
         };
-        let result = match ran?.outcome {
+        // Both steps name the namespace of the list. A restore may bring the first run back, or undo this one.
+        let explain = |error| match error {
+            ClientError::Cluster(Error::Compacted { .. }) => {
+                let why = format!("a restore has just replaced {}; see whether it still lists {ticket}", self.name());
+                Error::Compacted { why, first: None }.into()
+            }
+            error => error,
+        };
+
+        let options = RequestOptions {
+            compares_locally: refused.intent.conditions.is_empty() && !conditions.is_empty(),
+            runs_again: ticket.number,
+            namespace_id: summary.namespace,
+            ..RequestOptions::default()
+        };
+        let ran = self.handle.run_with(repeatable(refused, &conditions, kept_ms), &options).await;
+        let result = match ran.map_err(explain)?.outcome {
             Outcome::Batch(result) => result,
             other => return Err(self.unexpected(&other)),
         };
         if let Some(ActionResult::If { held: false }) = result.results.first() {
             return Err(Error::CompareFailed { found: None }.into());
         }
-        match self.ask_to_dismiss(ticket.node, OutboxRequest::DismissAsRun(ticket.number)).await {
+        match self.ask_to_dismiss(ticket.node, dismissal).await {
             Ok(_) => Ok(result),
+            Err(error @ ClientError::Cluster(Error::Compacted { .. })) => Err(explain(error)),
             Err(error) => {
                 let why = format!("the write has run, but may still be listed; dismiss {ticket}: {error}");
                 Err(Error::OutcomeUnknown { why }.into())

@@ -65,8 +65,11 @@ tagged! {
         optional 17 => hides_ended_by_ms: u64,
         /// Whether a node may answer a request for the elements of a value with their number, as [`Outcome::Listed`](crate::Outcome::Listed).
         optional 18 => counts_items: bool,
-        /// The number of the refused write that this one runs again. A site lets its centre run it, in both modes.
+        /// The number of the refused write that this one runs again. A site lets its centre run it, in both modes, and
+        /// `namespace_id` is then the id at the centre.
         optional 19 => runs_again: u64,
+        /// Whether a site will send no further write of the series whose mark it asks for.
+        optional 20 => is_series_closed: bool,
     }
 }
 

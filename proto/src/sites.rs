@@ -21,6 +21,8 @@ use crate::{
     tagged::tagged,
 };
 
+/// The copy of a refusal with which a site or a node of its centre dismisses a write that a client has run again.
+pub const DISMISSED_AS_RUN: Bytes = Bytes::new();
 /// The lowest id of a site. The ids of nodes never get so high.
 const FIRST_ID: u32 = 1 << 31;
 /// The number of these ids. Those above them are left to the [writers](crate::deferred::writer_of) of sites.

@@ -192,6 +192,10 @@ pub enum Planted {
     SitesHideTheirRuns,
     /// Takes the second run of an eventual write for a new write of the outbox.
     SitesQueueRunsAgain,
+    /// Dismisses a write as run although a restore has undone that run.
+    DismissalsSpanRestores,
+    /// Tells a site the latest mark of a series whose later writes it will refuse.
+    ClosedSeriesGetLatestMark,
     /// Shows a watcher the elements that a replay brings only to let them end.
     WatchersSeeEndedValues,
     /// Answers the fresh write of a site before its kept row is synced.

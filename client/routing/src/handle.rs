@@ -157,7 +157,7 @@ impl NamespaceHandle {
         match self.cluster.run(policy, Query::Tickets(self.name().clone(), of, request).into()).await {
             // The node still runs the last release.
             Err(ClientError::Cluster(Error::NeedsUpgrade { .. } | Error::Malformed { .. })) if node == of => {
-                let query = Query::Outbox(self.name().clone(), request.for_last_release());
+                let query = Query::Outbox(self.name().clone(), request);
                 self.cluster.run(policy, query.into()).await?.content(content!(Outbox))
             }
             answer => Ok((*answer?.content(content!(Tickets))?).into()),

@@ -47,7 +47,7 @@ impl OutboxCall<'_> {
                 page.writes.iter().try_for_each(visible)?;
                 return Ok(page);
             }
-            OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun(number) => {
+            OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun(number, _) => {
                 let Some(write) = self.ask(OutboxRequest::Find(number)).await?.writes.pop() else {
                     return Ok(OutboxPage::default());
                 };
@@ -74,7 +74,7 @@ impl OutboxCall<'_> {
     /// Dismisses a series of writes. The entry in the audit log comes first, so that no write vanishes without one.
     async fn dismiss(&self, writes: &[DeferredWrite], request: OutboxRequest) -> Result<OutboxPage, Error> {
         let action =
-            if let OutboxRequest::DismissAsRun(_) = request { "run deferred again" } else { "dismiss deferred" };
+            if let OutboxRequest::DismissAsRun(..) = request { "run deferred again" } else { "dismiss deferred" };
         let detail = match writes {
             [first, .., last] => format!("{} writes, {} to {}", writes.len(), first.ticket, last.ticket),
             _ => writes.iter().map(|write| write.ticket.to_string()).collect(),
@@ -98,7 +98,7 @@ impl OutboxCall<'_> {
         let is_plain =
             route == Route::Node(of) && service.node.router().view().cluster_level().level == Level::OLDEST_SERVED;
         let query = match is_plain {
-            true => Query::Outbox(name.clone(), request.for_last_release()),
+            true => Query::Outbox(name.clone(), request),
             false => Query::Tickets(name.clone(), of, request),
         };
         match service.run(&Request::Query(query), route, deadline).await? {

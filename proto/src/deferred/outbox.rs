@@ -5,7 +5,7 @@ use std::mem::take;
 use serde::{Deserialize, Serialize};
 
 use super::{Intent, Refusal, Ticket};
-use crate::{Action, Error, NamespaceName, NodeId};
+use crate::{Action, Error, NamespaceId, NamespaceName, NodeId};
 
 /// A write in an outbox: one that waits, or one that was refused. A write that has run is in no list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -129,16 +129,8 @@ pub enum OutboxRequest {
     },
     /// Returns the nodes of which the namespace has refusals.
     Owners,
-    /// Like `Dismiss`, for a write that the client has run again. Its fate is then `booked`.
-    DismissAsRun(u64),
-}
-
-impl OutboxRequest {
-    /// Returns the same request for a node of 0.4.0, during an upgrade.
-    #[must_use]
-    pub fn for_last_release(self) -> OutboxRequest {
-        if let OutboxRequest::DismissAsRun(number) = self { OutboxRequest::Dismiss(number) } else { self }
-    }
+    /// Like `Dismiss`, for a write that the client has run again in a [namespace](PageSummary::namespace). Its fate is then `booked`.
+    DismissAsRun(u64, NamespaceId),
 }
 
 /// A page of an outbox.
@@ -158,6 +150,8 @@ pub struct OutboxPage {
 pub struct PageSummary {
     /// For `Find` without a write: whether it was dismissed, and not booked. `None` if the ticket is unknown.
     pub was_dismissed: Option<bool>,
+    /// For `Find`, from feature level 6 on: the namespace that has the name, for a site at its centre. A restore gives it a new id.
+    pub namespace: Option<NamespaceId>,
     /// The number of writes that the request has dismissed.
     pub dismissed: u64,
     /// For `Owners`.

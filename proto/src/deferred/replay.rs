@@ -111,6 +111,7 @@ pub enum Handling {
         until_ms: u64,
     },
     /// It is no write: the [copy of its refusal](refusal_key) is stored or deleted. A replay of these leaves the mark alone.
+    /// At a site's centre, [`DISMISSED_AS_RUN`](crate::sites::DISMISSED_AS_RUN) also deletes it.
     Copy(Option<Bytes>),
 }
 

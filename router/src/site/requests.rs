@@ -180,6 +180,9 @@ impl Call<'_> {
         let mut runs_again = request.options.runs_again > 0;
         planted_bug!(serving.cluster, SitesQueueRunsAgain, runs_again = false);
         if runs_again {
+            if request.options.namespace_id != Some(self.held.cursor.namespace) {
+                return Err(compacted("a restore has replaced the namespace"));
+            }
             outbox::check_listed(serving, &copy.name, request.options.runs_again)?;
         }
 
@@ -198,8 +201,8 @@ impl Call<'_> {
 
         let numbered = DataRequest { attempt, ..self.for_centre() };
         let is_deferred = request.options.defer != Defer::Never;
-        let result = match client {
-            _ if is_eventual && attempt.is_none() => Err(self.switched()),
+        let as_strong = match client {
+            _ if is_eventual && attempt.is_none() => None,
             Some(client) if is_deferred => {
                 let mut deferred = DataRequest { epoch: request.epoch, ..numbered };
                 deferred.options = RequestOptions { key_owner: None, ..request.options.clone() };
@@ -207,34 +210,37 @@ impl Call<'_> {
                 if was_sent {
                     deferred.options.defer = Defer::Repeated;
                 }
-                outbox::write(serving, client, &deferred, self.relay(attempt), deadline).await
+                Some(outbox::write(serving, client, &deferred, self.relay(attempt), deadline).await)
             }
-            _ => self.relay(attempt).await,
+            _ => Some(self.relay(attempt).await),
         };
 
-        match (result, client) {
+        // After this error, the centre has not run the write, and never will under this number.
+        let is_late = |result: &Result<_, _>| matches!(result, Err(Error::EpochChanged { mode: Mode::Eventual, .. }));
+        let result = match (as_strong.filter(|result| !(is_eventual && is_late(result))), client) {
+            (Some(result), _) => result,
             // As a new write of the outbox, it would be listed beside its first run after a further restore.
-            (Err(Error::EpochChanged { mode: Mode::Eventual, .. }), _) if is_eventual && runs_again => {
-                match self.relay(None).await {
-                    Err(Error::EpochChanged { .. }) => Err(self.just_switched()),
-                    Err(error) => Err(error),
-                    Ok(answer) => {
-                        let _ = timeout_at(deadline, copy.refresh()).await;
-                        Ok(answer)
-                    }
+            (None, _) if runs_again => {
+                let result = self.relay(None).await;
+                if result.is_ok() {
+                    let _ = timeout_at(deadline, copy.refresh()).await;
                 }
+                result
             }
-            // The centre has not run the write, and never will under this number.
-            (Err(Error::EpochChanged { mode: Mode::Eventual, .. }), Some(client)) if is_eventual => {
+            (None, Some(client)) => {
                 let mut request = request.clone();
                 request.options.key_owner = None;
-                outbox::acknowledge(serving, client, &request, deadline).await.map(|answer| self.own(answer))
+                planted_bug!(serving.cluster, SitesQueueRunsAgain, request.options.namespace_id = None);
+                return outbox::acknowledge(serving, client, &request, deadline).await.map(|answer| self.own(answer));
             }
-            (Err(Error::EpochChanged { mode: Mode::Eventual, .. }), None) if is_eventual => {
+            (None, None) => {
                 let why = "etcd's API cannot write to the copy of an eventual namespace".into();
                 Err(Error::Unsupported { mode: Mode::Eventual, why })
             }
-            (Err(Error::EpochChanged { epoch, .. }), _) => {
+        };
+
+        match result {
+            Err(Error::EpochChanged { epoch, .. }) => {
                 copy.known().position = (epoch, 0);
                 let _ = timeout_at(deadline, copy.refresh()).await;
                 if let Some(id) = request.attempt {
@@ -242,21 +248,13 @@ impl Call<'_> {
                 }
                 Err(self.just_switched())
             }
-            (result, _) => result.map(|answer| self.own(answer)),
+            result => result.map(|answer| self.own(answer)),
         }
     }
 
     fn just_switched(&self) -> Error {
         let why = format!("the centre has just switched {}", self.copy.name);
         Error::Unavailable { node: self.serving.cluster.config.me, why }
-    }
-
-    fn switched(&self) -> Error {
-        Error::EpochChanged {
-            namespace: self.copy.name.clone(),
-            epoch: self.held.cursor.era.epoch,
-            mode: Mode::Eventual,
-        }
     }
 
     /// Gives a write its number at the centre. Each retry must have the same one, also after a power failure.

@@ -283,10 +283,7 @@ impl Inner {
 
         // A peer that only lags has registered its start before this node joined, so this node's catalog has that start.
         let is_later_start = cluster.boots.get(&node).is_none_or(|boot| *boot < start.process.boot)
-            || self
-                .is_superseded
-                .get()
-                .is_some_and(|is_superseded| is_superseded(node, start.disk, start.process, &[]));
+            || self.is_superseded(node, start, &[]);
         let is_certain = start.registered && is_later_start;
         match is_certain {
             // Only a majority may end a node. This node could be the last one of a cluster that was given up.
@@ -353,13 +350,14 @@ impl Inner {
         if is_behind { Err(Refusal::Behind) } else { Ok(start) }
     }
 
+    /// Returns whether the catalog contradicts a start of a peer.
+    fn is_superseded(&self, node: NodeId, start: &Beginning, earlier_starts: &[(Process, u64)]) -> bool {
+        self.is_superseded.get().is_some_and(|ask| ask(node, start.disk, start.process, earlier_starts))
+    }
+
     /// Returns whether the catalog or the known positions contradict a start of a peer, or one of its earlier starts.
     fn has_other_history(&self, node: NodeId, start: &Beginning, earlier_starts: &[(Process, u64)]) -> bool {
-        if self
-            .is_superseded
-            .get()
-            .is_some_and(|is_superseded| is_superseded(node, start.disk, start.process, earlier_starts))
-        {
+        if self.is_superseded(node, start, earlier_starts) {
             return true;
         }
         let disks = self.disks();

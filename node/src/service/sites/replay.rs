@@ -25,14 +25,14 @@ impl SiteCall<'_> {
         if !sent.writes.is_empty() {
             // It needs any grant, and has the latest ones afterwards.
             self.enter(name, &Op::Batch { actions: Vec::new() }).await.map_err(as_overload)?.end(None);
-            replay.writes =
-                sent.writes.iter().map(|write| self.checked(name, node, write)).collect::<Result<_, _>>()?;
+            replay.writes = self.all_checked(name, node, sent)?;
             let changes = Op::Batch { actions: replay.changes().cloned().collect() };
             permit = Some(self.enter(name, &changes).await.map_err(as_overload)?);
         }
 
         let id = request.options.namespace_id.ok_or_else(|| invalid("a replay must name the id of its namespace"))?;
-        let checked = DataRequest { tokens: request.tokens.clone(), ..replay.into_request(name.clone(), id) };
+        let mut checked = DataRequest { tokens: request.tokens.clone(), ..replay.into_request(name.clone(), id) };
+        checked.options.is_series_closed = request.options.is_series_closed;
         let result = self.at_member(name, None, &Request::Data(checked)).await;
         permit.into_iter().for_each(|permit| permit.end(result.as_ref().err()));
         result
@@ -46,6 +46,19 @@ impl SiteCall<'_> {
         let backlog = replay.writes.iter().filter(|write| !matches!(write.handling, Handling::Fresh { .. })).count();
         let nodes = node.endpoint().peers().connected().len() as u32 + 1;
         node.site_turns().take(mode, backlog, nodes, self.deadline.at - self.deadline.timeout / 4).await
+    }
+
+    fn all_checked(self, name: &NamespaceName, node: NodeId, sent: &Replay) -> Result<Vec<ReplayedWrite>, Error> {
+        let writes: Vec<_> =
+            sent.writes.iter().map(|write| self.checked(name, node, write)).collect::<Result<_, _>>()?;
+        let is_denied = |write: &ReplayedWrite| write.handling == Handling::Refused(Refusal::Denied);
+        if writes.iter().any(is_denied) && self.is_removed() {
+            return Err(Error::Unavailable {
+                node: self.service.node.config().node,
+                why: "this site was removed".into(),
+            });
+        }
+        Ok(writes)
     }
 
     /// Returns a write as it may run, or its refusal. The client of a fresh write still waits, and gets an error.
@@ -83,7 +96,6 @@ impl SiteCall<'_> {
                 let check = |part: Intent| part.check().and(self.permit(name, &part.to_op()));
                 match std::iter::once(intent).chain(seen).try_for_each(check) {
                     Ok(()) if !reads && !has_surplus => {}
-                    Err(error @ Error::Denied(_)) if self.is_removed() => return Err(error),
                     Err(Error::Denied(_)) => return refused(Refusal::Denied),
                     Err(error) if error.class() == Class::Retry => return Err(error),
                     _ => return refused(Refusal::Invalid),
@@ -100,9 +112,8 @@ impl SiteCall<'_> {
 
     /// Returns the copy of a refusal under the name of the site. It must not pass for the write of another client.
     fn own_copy(self, name: &NamespaceName, ticket: Ticket, copy: &Bytes) -> Result<Bytes, Error> {
-        // This dismisses a write that was run again.
-        if copy.is_empty() {
-            return Ok(Bytes::new());
+        if *copy == sites::DISMISSED_AS_RUN {
+            return Ok(copy.clone());
         }
         let write = OutboxPage::from(frame::decode::<DetailedPage>(copy)?).writes.pop();
         let mut write =

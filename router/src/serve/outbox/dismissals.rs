@@ -10,7 +10,7 @@ use duet_store::{Batch, StoreError};
 use tokio::time::Instant;
 
 use super::{Outbox, rows::Departure};
-use crate::cluster::{Cluster, copies::SiteCopy};
+use crate::cluster::{Cluster, copies::SiteCopy, engines};
 
 /// The time for an answer, and the least time between two questions.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -30,10 +30,21 @@ impl Outbox {
     }
 
     pub(super) async fn ask_for_dismissals(&self, cluster: &Cluster, copy: &SiteCopy) -> Result<(), Error> {
+        if self.totals().refused == 0 {
+            return Ok(());
+        }
         let fault = |error: StoreError| error.at(cluster.config.me);
         let first = self.rows.entries(&**cluster.strong.store(), 0).and_then(|mut all| all.next().transpose());
         let Some(first) = first.map_err(fault)? else { return Ok(()) };
-        self.delete_refused(cluster, dismissed(copy, first.number).await?).await.map_err(fault)
+        let history = copy.history();
+        let dismissed = dismissed(copy, first.number).await?;
+
+        let _turn = self.turn.lock().await;
+        // The next history may lack these dismissals, and its review may be over.
+        if copy.history() != history {
+            return Err(engines::changing(&copy.name, "its history has just changed"));
+        }
+        self.delete_refused(cluster, dismissed).map_err(fault)
     }
 
     /// Lists the writes that a client has run again, if the centre lacks their dismissals. Should it have such a run, the ids
@@ -58,8 +69,7 @@ impl Outbox {
         self.write(cluster, batch, totals).map_err(fault)
     }
 
-    async fn delete_refused(&self, cluster: &Cluster, dismissed: BTreeMap<u64, bool>) -> Result<(), StoreError> {
-        let _turn = self.turn.lock().await;
+    fn delete_refused(&self, cluster: &Cluster, dismissed: BTreeMap<u64, bool>) -> Result<(), StoreError> {
         let mut batch = Batch::new();
         let mut totals = self.totals();
         for (number, has_run) in dismissed {

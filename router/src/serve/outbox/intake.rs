@@ -272,19 +272,12 @@ pub(super) struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    /// Continues the numbers after the refusals that a restore has brought. A site begins a new series in each start: its disk may
-    /// have gone back, and the centre's mark would cover the numbers that it has used since.
+    /// Continues the numbers after the refusals that a restore has brought.
     fn raise_numbers(&mut self, id: EpochId) -> Result<(), StoreError> {
         let cluster = &*self.serving.cluster;
         if let Some(copy) = cluster.copy(&self.outbox.rows.name) {
-            let Progress { series, history, .. } = *self.outbox.progress.borrow();
-            let central = copy.history().map(|history| history.namespace);
-            let mut is_replaced =
-                central.is_some_and(|id| self.numbers.central.replace(id).is_some_and(|old| old != id));
-            planted_bug!(cluster, SeriesSpanRestores, is_replaced = false);
-            if series.is_none() || is_replaced {
-                self.outbox.begin_series(cluster);
-            }
+            self.outbox.renew_series(cluster, &copy);
+            let Progress { history, .. } = *self.outbox.progress.borrow();
             if let Some(first) = copy.history().filter(|_| history.is_none()) {
                 self.outbox.note_history(cluster, first)?;
             }

@@ -109,8 +109,6 @@ struct Numbers {
     above_copies_of: Option<NamespaceId>,
     /// The mark after the last fresh write.
     mark: u64,
-    /// At a site, the namespace of the centre to which the present series belongs.
-    central: Option<NamespaceId>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -126,6 +124,8 @@ struct Progress {
     has_terms: bool,
     /// At a site, the series of new writes, once this start has one.
     series: Option<Series>,
+    /// The namespace of the centre to which that series belongs.
+    central: Option<NamespaceId>,
     /// The first series of this process, and the highest number that it has sent.
     first_series: Option<Series>,
     sent: u64,

@@ -104,6 +104,7 @@ async fn drain(cluster: &Cluster, outbox: &Outbox) {
             cluster,
             outbox,
             known: None,
+            addressed: None,
             knows_rules: false,
             most: REPLAYED.get(),
             unfit: None,
@@ -147,6 +148,8 @@ pub(super) struct Drain<'a> {
     pub(super) outbox: &'a Outbox,
     /// The last mark whose refusals are durable.
     pub(super) known: Option<KnownMark>,
+    /// At a site, the namespace of the centre whose marks this step reads.
+    addressed: Option<NamespaceId>,
     /// Whether the node has read the catalog since its last failure.
     knows_rules: bool,
     /// The entries for the next replay. It shrinks until it has found those that a quota refuses.
@@ -175,6 +178,8 @@ pub(super) struct Place {
     pub(super) mark: MarkId,
     /// The id in the requests. For a site, it is that of the namespace at the centre.
     pub(super) addressed: NamespaceId,
+    /// Whether the writes above the mark will be refused.
+    pub(super) is_closed: bool,
 }
 
 /// Sends a replay of some size to a member.
@@ -222,6 +227,7 @@ impl Drain<'_> {
     async fn step(&mut self) -> Result<(), Error> {
         let cluster = self.cluster;
         let copy = cluster.copy(&self.outbox.rows.name);
+        self.addressed = copy.as_ref().and_then(|copy| copy.origin().ok());
         let checked = self.outbox.progress.borrow().history;
         if let Some((copy, history)) = copy.as_ref().zip(self.outbox.doubt(cluster, checked)) {
             return self.review(copy, history).await;
@@ -256,11 +262,12 @@ impl Drain<'_> {
             entry.id() == id && copy.as_ref().is_none_or(is_alike)
         };
 
-        let place = Place { origin: id.namespace, present: record.id, era: record.era(), mark, addressed };
+        let is_closed = copy.is_some() && closed.is_some();
+        let place = Place { origin: id.namespace, present: record.id, era: record.era(), mark, addressed, is_closed };
         let Some(KnownMark { number: mark, .. }) = self.known.filter(|known| known.place == place) else {
             self.check_links(&record)?;
             return match self.send(place, 0, Vec::new(), 0).await {
-                Err(Error::NamespaceNotFound { .. }) if copy.is_some() && closed.is_some() => {
+                Err(Error::NamespaceNotFound { .. }) if is_closed => {
                     self.refuse_all(is_alike, Refusal::Replaced).await
                 }
                 sent => sent,
@@ -455,7 +462,8 @@ impl Drain<'_> {
         let is_question = writes.is_empty();
         let sent = self.outbox.note_sent(writes.last().map_or(0, |write| write.number));
         let replay = Replay { node: me, mark: place.mark, era: place.era, after, writes };
-        let request = replay.into_request(name.clone(), place.addressed);
+        let mut request = replay.into_request(name.clone(), place.addressed);
+        request.options.is_series_closed = place.is_closed;
 
         let Outcome::Value(found) = forward(cluster, request, bytes).await? else {
             return Err(Error::Internal { node: me, why: "a replay has another answer".into() });
@@ -528,7 +536,8 @@ impl Drain<'_> {
             let copy =
                 |(entry, refusal): &(Entry, _)| tickets::copy_of(Entry { refusal: *refusal, ..entry.clone() }, me);
             let copies = refused.iter().filter(|(entry, _)| entry.terms.is_some()).map(copy).collect();
-            tickets::send_copies(self.cluster, &self.outbox.rows.name, &record, me, copies).await?;
+            let addressed = self.addressed.map_or_else(|| tickets::addressed(self.cluster, &record), Ok)?;
+            tickets::send_copies(self.cluster, &self.outbox.rows.name, &record, addressed, me, copies).await?;
         }
         self.settle(refused, is_marked).await
     }

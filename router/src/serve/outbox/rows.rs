@@ -65,7 +65,7 @@ const HISTORY: u8 = b'h';
 type EntryTail = (Terms, Vec<Action>, Cause, Option<Fingerprint>, u64, bool);
 
 /// A decided entry of a site, after the time of its decision.
-type Kept = (u64, Entry, Option<Terms>, Vec<Action>, Cause, u64, bool);
+type Kept = (u64, Entry, Option<EntryTail>);
 
 /// A deferred write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -170,17 +170,21 @@ impl Entry {
     }
 
     fn decode(key: &[u8], value: &Bytes) -> Result<Entry, StoreError> {
-        let (mut entry, tail): (Entry, Option<EntryTail>) =
+        let (entry, tail) =
             frame::decode_with_tail(&layout::unguard(key, value)?).map_err(|error| READER.unreadable(&error))?;
-        if let Some((terms, otherwise, cause, certificate, running_ms, is_skipped)) = tail {
-            entry.terms = Some(terms);
-            entry.intent.otherwise = otherwise;
-            entry.cause = cause;
-            entry.certificate = certificate;
-            entry.running_ms = running_ms;
-            entry.is_skipped = is_skipped;
-        }
-        Ok(entry)
+        Ok(Entry::with_tail(entry, tail))
+    }
+
+    /// Returns its [`EntryTail`].
+    fn tail(&self) -> Option<impl Serialize> {
+        let Entry { terms, intent, cause, certificate, running_ms, is_skipped, .. } = self;
+        Some((terms.as_ref()?, &intent.otherwise, cause, certificate, running_ms, is_skipped))
+    }
+
+    fn with_tail(mut self, tail: Option<EntryTail>) -> Entry {
+        let Some((terms, otherwise, cause, certificate, running_ms, is_skipped)) = tail else { return self };
+        self.intent.otherwise = otherwise;
+        Entry { terms: Some(terms), cause, certificate, running_ms, is_skipped, ..self }
     }
 }
 
@@ -290,20 +294,8 @@ impl Rows {
 
     fn put_entry(&self, batch: &mut Batch, entry: &Entry) {
         let key = self.entry_key(entry.number);
-        match &entry.terms {
-            Some(terms) => put(
-                batch,
-                key,
-                &(
-                    entry,
-                    terms,
-                    &entry.intent.otherwise,
-                    entry.cause,
-                    entry.certificate,
-                    entry.running_ms,
-                    entry.is_skipped,
-                ),
-            ),
+        match entry.tail() {
+            Some(tail) => put(batch, key, &(entry, tail)),
             None => put(batch, key, entry),
         }
     }
@@ -415,9 +407,7 @@ impl Rows {
     }
 
     fn keep_as(&self, kind: u8, batch: &mut Batch, entry: &Entry, now_ms: u64) {
-        let kept =
-            (now_ms, entry, &entry.terms, &entry.intent.otherwise, entry.cause, entry.running_ms, entry.is_skipped);
-        put(batch, self.numbered_key(kind, entry.number), &kept);
+        put(batch, self.numbered_key(kind, entry.number), &(now_ms, entry, entry.tail()));
     }
 
     pub(super) fn forget(&self, batch: &mut Batch, number: u64) {
@@ -455,10 +445,8 @@ impl Rows {
         )?;
         Ok(rows.map(|row| {
             let (key, value) = row?;
-            let (_, mut entry, terms, otherwise, cause, running_ms, is_skipped): Kept =
-                READER.decode(&key, &value)?;
-            entry.intent.otherwise = otherwise;
-            Ok(Entry { terms, cause, running_ms, is_skipped, ..entry })
+            let (_, entry, tail): Kept = READER.decode(&key, &value)?;
+            Ok(entry.with_tail(tail))
         }))
     }
 

@@ -137,16 +137,17 @@ impl Drain<'_> {
         self.check_links(&record)?;
         // Fresh writes are kept at the end of their turn.
         drop(outbox.turn.lock().await);
-        let place = |series| Place {
+        let place = |series, is_closed| Place {
             origin: record.id,
             present: record.id,
             era: record.era(),
             mark: MarkId::of_series(NodeId(0), series),
             addressed: history.namespace,
+            is_closed,
         };
         outbox.undo_lost_dismissals(cluster, copy).await?;
-        self.book_restored(place).await?;
-        self.copy_listed(copy, &record).await?;
+        self.book_restored(|series| place(series, true)).await?;
+        self.copy_listed(copy, &record, history).await?;
 
         let mut knows_lives = false;
         let mut from = 0;
@@ -154,11 +155,11 @@ impl Drain<'_> {
             outbox.rows.kept(store, from).and_then(|mut kept| kept.next().transpose()).map_err(fault)?
         {
             let series = Series::of(first.number);
-            let place = place(series);
             let closed = |entry: &Entry| match entry.namespace == record.id {
                 true => copy.refusal_of(entry.number),
                 false => Some(Refusal::Replaced),
             };
+            let place = place(series, closed(&first).is_some());
 
             self.send(place, 0, Vec::new(), 0).await?;
             let mark = self.known.map_or(0, |known| known.number);
@@ -176,7 +177,7 @@ impl Drain<'_> {
                         self.kept_lives = self.lives_above(mark.max(series.base())).await?;
                     }
                     lost.iter().for_each(|entry| self.rewritten.note(entry));
-                    self.replay(place, mark, lost).await?;
+                    self.replay(Place { is_closed: false, ..place }, mark, lost).await?;
                 }
                 *outbox.stall.lock() = None;
             }
@@ -184,9 +185,7 @@ impl Drain<'_> {
         }
 
         // This history may have a second run of a write that was just listed.
-        if outbox.totals().refused > 0 {
-            outbox.ask_for_dismissals(cluster, copy).await?;
-        }
+        outbox.ask_for_dismissals(cluster, copy).await?;
         self.known = None;
         self.kept_lives = KeptLives::default();
         copy.wanted.notify_one();
@@ -324,19 +323,17 @@ impl Drain<'_> {
     }
 
     /// Gives the centre the copies of the refusals that the site lists. The new history may lack any of them.
-    async fn copy_listed(&self, copy: &SiteCopy, record: &NamespaceRecord) -> Result<(), Error> {
+    async fn copy_listed(&self, copy: &SiteCopy, record: &NamespaceRecord, history: History) -> Result<(), Error> {
         let Drain { cluster, outbox, .. } = *self;
         let me = cluster.config.me;
-        if outbox.totals().refused > 0 {
-            outbox.ask_for_dismissals(cluster, copy).await?;
-        }
+        outbox.ask_for_dismissals(cluster, copy).await?;
         let mut from = 0;
         while let listed = self.listed(from)?
             && let Some(last) = listed.last()
         {
             from = last.number + 1;
             let copies = listed.into_iter().map(|entry| tickets::copy_of(entry, me)).collect();
-            tickets::send_copies(cluster, &outbox.rows.name, record, me, copies).await?;
+            tickets::send_copies(cluster, &outbox.rows.name, record, history.namespace, me, copies).await?;
         }
         Ok(())
     }

@@ -7,14 +7,25 @@
 
 use duet_proto::{planted_bug, sites::Series};
 
-use super::Outbox;
-use crate::cluster::Cluster;
+use super::{Outbox, Progress};
+use crate::cluster::{Cluster, copies::SiteCopy};
 
 impl Outbox {
+    /// Begins a series, unless this start has one for the present namespace of the centre. The caller has the turn.
+    pub(super) fn renew_series(&self, cluster: &Cluster, copy: &SiteCopy) {
+        let Progress { series, central, .. } = *self.progress.borrow();
+        let mut is_replaced = copy.origin().is_ok_and(|origin| Some(origin) != central);
+        planted_bug!(cluster, SeriesSpanRestores, is_replaced = false);
+        if series.is_none() || is_replaced {
+            self.begin_series(cluster);
+        }
+    }
+
     /// Gives the next write a number of a new series. The caller has the turn.
     pub(super) fn begin_series(&self, cluster: &Cluster) {
         let held = cluster.copy(&self.rows.name).and_then(|copy| copy.held().ok());
         self.progress.send_modify(|progress| {
+            progress.central = held.as_ref().map(|held| held.cursor.namespace);
             let last = Series::of(progress.totals.last.max(held.map_or(0, |held| held.replaced_up_to)));
             planted_bug!(
                 cluster,

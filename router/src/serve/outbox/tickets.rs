@@ -14,7 +14,7 @@ use duet_proto::{
     },
     frame, planted_bug,
     portion::{PAGE_BYTES, Portion},
-    sites::is_site,
+    sites::{DISMISSED_AS_RUN, is_site},
 };
 use duet_store::{Batch, StoreError, View};
 use duet_typed::{Rows as _, Stored};
@@ -46,6 +46,7 @@ pub(crate) async fn answer(
     if node != me && !record.as_ref().is_some_and(|record| engines::serves(cluster, record)) {
         return Err(Error::Unavailable { node: me, why: format!("it has no replica of {name}") });
     }
+    let addressed = record.as_ref().and_then(|record| addressed(cluster, record).ok());
     let tickets = Tickets { node, outbox: serving.outboxes.get(name).filter(|_| node == me), record };
     if let Some(outbox) = &tickets.outbox {
         outbox.learn_dismissals(cluster).await;
@@ -57,7 +58,12 @@ pub(crate) async fn answer(
     };
 
     let (mut from, to) = match request {
-        OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun(number) => {
+        OutboxRequest::Find(_) => {
+            let mut page = read(request).await?;
+            page.summary.namespace = addressed.filter(|_| knows_terms(cluster));
+            return Ok(page);
+        }
+        OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun(number, _) => {
             read(OutboxRequest::Find(number)).await?.writes.iter().try_for_each(DeferredWrite::check_refused)?;
             (number, number)
         }
@@ -68,13 +74,15 @@ pub(crate) async fn answer(
         return Err(Error::InvalidRequest { why: format!("only node {node} can dismiss its writes") });
     }
 
+    let mut ran_in = if let OutboxRequest::DismissAsRun(_, namespace) = request { Some(namespace) } else { None };
+    planted_bug!(cluster, DismissalsSpanRestores, ran_in = ran_in.and(addressed));
     let mut dismissed = 0;
     loop {
         let limit = u32::try_from(to.saturating_sub(from).saturating_add(1)).unwrap_or(u32::MAX);
         let mut page = read(OutboxRequest::List { from, limit, only_refused: true }).await?;
         page.writes.retain(|write| write.ticket.number <= to);
         dismissed += page.writes.len() as u64;
-        tickets.dismiss(cluster, name, page.writes, matches!(request, OutboxRequest::DismissAsRun(_))).await?;
+        tickets.dismiss(cluster, name, page.writes, ran_in).await?;
         match page.next.filter(|next| *next <= to) {
             Some(next) => from = next,
             None => return Ok(summary(PageSummary { dismissed, ..PageSummary::default() })),
@@ -106,11 +114,17 @@ pub(super) fn copy_of(entry: Entry, node: NodeId) -> (u64, Option<Bytes>) {
     (entry.number, Some(frame::encode(&DetailedPage::from(OutboxPage::of(vec![entry.listed(node)])))))
 }
 
-/// Stores or deletes the copies of refusals.
+/// Returns the id that requests name. For a site, it is that of the namespace at the centre.
+pub(super) fn addressed(cluster: &Cluster, record: &NamespaceRecord) -> Result<NamespaceId, Error> {
+    cluster.copy_by_id(record.id).map_or(Ok(record.id), |copy| copy.origin())
+}
+
+/// Stores or deletes the copies of refusals. What holds in the `addressed` namespace may be wrong after a restore.
 pub(super) async fn send_copies(
     cluster: &Cluster,
     name: &NamespaceName,
     record: &NamespaceRecord,
+    addressed: NamespaceId,
     node: NodeId,
     copies: Vec<(u64, Option<Bytes>)>,
 ) -> Result<(), Error> {
@@ -118,7 +132,6 @@ pub(super) async fn send_copies(
         return Ok(());
     }
     let copy = cluster.copy(name);
-    let id = copy.as_ref().map_or(Ok(record.id), |copy| copy.origin())?;
 
     // A site whose disk has gone back learns the refusals of many replays at once.
     let mut copies = copies.into_iter().peekable();
@@ -134,7 +147,7 @@ pub(super) async fn send_copies(
         }
 
         let replay = Replay { node, mark: mark_id(cluster, record.id, true), era: record.era(), after: 0, writes };
-        match replay::forward(cluster, replay.into_request(name.clone(), id), bytes).await {
+        match replay::forward(cluster, replay.into_request(name.clone(), addressed), bytes).await {
             // A site keeps its refusals also if it has lost the namespace.
             Err(Error::Denied(_) | Error::NamespaceNotFound { .. }) if copy.is_some() => break,
             sent => sent.map(drop)?,
@@ -249,21 +262,27 @@ impl Tickets {
         cluster: &Cluster,
         name: &NamespaceName,
         writes: Vec<DeferredWrite>,
-        was_run_again: bool,
+        ran_in: Option<NamespaceId>,
     ) -> Result<(), Error> {
+        let was_run_again = ran_in.is_some();
+        let check_run = |record: &NamespaceRecord| ran_in.map_or(Ok(()), |id| check_present(cluster, record, id));
         let fault = |error: StoreError| error.at(cluster.config.me);
         let store = &**cluster.strong.store();
         let keeps = was_run_again && cluster.copy(name).is_some();
         if let Some(record) = &self.record {
+            check_run(record)?;
             let mut tells_run = keeps || was_run_again && is_site(self.node);
             planted_bug!(cluster, SitesHideTheirRuns, tells_run &= !keeps);
-            let stub = tells_run.then_some(crate::serve::sites::DISMISSED_AS_RUN);
+            let stub = tells_run.then_some(DISMISSED_AS_RUN);
             let copies = writes.iter().map(|write| (write.ticket.number, stub.clone())).collect();
-            send_copies(cluster, name, record, self.node, copies).await?;
+            let addressed = ran_in.map_or_else(|| addressed(cluster, record), Ok)?;
+            send_copies(cluster, name, record, addressed, self.node, copies).await?;
         }
 
         let Some(outbox) = &self.outbox else { return Ok(()) };
         let turn = outbox.turn.lock().await;
+        // A site may have reviewed the next history meanwhile.
+        self.record.as_deref().map_or(Ok(()), check_run)?;
         let mut batch = Batch::new();
         let mut totals = outbox.totals();
         let namespace = self.record.as_ref().map(|record| record.id).unwrap_or_default();
@@ -285,6 +304,14 @@ impl Tickets {
         outbox.write(cluster, batch, totals).map_err(fault)?;
         drop(turn);
         outbox.sync(cluster).await.map_err(fault)
+    }
+}
+
+/// Refuses a request for a namespace that a restore has replaced.
+fn check_present(cluster: &Cluster, record: &NamespaceRecord, id: NamespaceId) -> Result<(), Error> {
+    match addressed(cluster, record)? > id {
+        true => Err(Error::Compacted { why: "a restore has replaced the namespace".into(), first: None }),
+        false => Ok(()),
     }
 }
 

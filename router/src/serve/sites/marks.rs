@@ -8,7 +8,7 @@ use duet_proto::{
     },
     frame, limits,
     portion::Portion,
-    sites::Dismissals,
+    sites::{DISMISSED_AS_RUN, Dismissals},
 };
 use duet_typed::{Fault, Rows, Stored};
 use tokio::time::Instant;
@@ -16,8 +16,6 @@ use tokio::time::Instant;
 use super::{Moment, barrier};
 use crate::serve::{Serving, storage};
 
-/// The copy with which a site or a node of its centre dismisses a write that a client has run again.
-pub(crate) const DISMISSED_AS_RUN: Bytes = Bytes::new();
 /// The dismissals in one answer.
 const DISMISSALS: Portion = Portion::new("dismissals of a site", 10_000, 1);
 

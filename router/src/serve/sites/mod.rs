@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::{
     eventual::Running,
-    marks::{DISMISSED_AS_RUN, dismissals, is_stub},
+    marks::{dismissals, is_stub},
     pages::{check, fetch},
     replays::replay,
 };

@@ -44,7 +44,9 @@ pub(crate) async fn replay(
         marks::read(&Stored::new(&*view, record.id), replay.mark, replay.node).map_err(fault)?;
     // Until the log has continued the series, a repetition of an eventual member may hide later puts.
     let mut eventual_until = if logged < highest.number && !is_fresh { highest.number } else { 0 };
-    let mut mark = if record.mode == Mode::Eventual || eventual_until > 0 { latest } else { highest };
+    let mut goes_on = !request.options.is_series_closed;
+    planted_bug!(cluster, ClosedSeriesGetLatestMark, goes_on = true);
+    let mut mark = if goes_on && (record.mode == Mode::Eventual || eventual_until > 0) { latest } else { highest };
     planted_bug!(
         cluster,
         SiteMarksOfOneMode,

@@ -123,7 +123,7 @@ pub use second_copies::run_second_copies;
 pub use sessions::{SessionCase, run_sessions};
 pub use settings::run_settings;
 pub use shapes::{run_growth, run_repair_after_switch};
-pub use sites::{run_chain, run_site_disasters, run_site_marks, run_stolen_site};
+pub use sites::{run_chain, run_site_disasters, run_site_marks, run_site_restores, run_stolen_site};
 pub use slow_requests::run_slow_requests;
 pub use stopping::run_stopping;
 pub use till::{run_rivals, run_till};

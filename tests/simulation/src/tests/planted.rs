@@ -106,11 +106,13 @@ planted! {
     a_sale_that_a_power_failure_and_a_recovery_lose: site_disasters, Router::SitesAnswerBeforeKeeping, ["not in the books once"];
     a_new_copy_that_a_power_failure_loses: site_disasters, Router::SitesForgetTheirLog, ["has lost its new copy"];
     an_addition_that_outlives_its_ttl: site_marks, Router::SiteAdditionsOutliveTtls, ["outlived its TTL"];
-    a_second_run_that_a_restore_loses: site_disasters, Router::SitesForgetWritesRunAgain, ["after a second restore"];
-    a_refusal_that_a_restore_has_booked: site_disasters, Router::SitesListRestoredWrites, ["has brought back"];
+    a_second_run_that_a_restore_loses: site_restores, Router::SitesForgetWritesRunAgain, ["neither booked nor listed"];
+    a_refusal_that_a_restore_has_booked: site_restores, Router::SitesListRestoredWrites, ["booked and listed"];
     a_mark_that_passes_a_replaced_write: site_disasters, Router::SeriesSpanRestores, ["a later write"];
-    a_run_that_counts_as_a_dismissal: site_disasters, Router::SitesHideTheirRuns, ["has undone the runs"];
-    a_run_that_counts_as_a_new_write: site_disasters, Router::SitesQueueRunsAgain, ["of a cart"];
+    a_run_that_counts_as_a_dismissal: site_restores, Router::SitesHideTheirRuns, ["neither booked nor listed"];
+    a_run_that_counts_as_a_new_write: site_restores, Router::SitesQueueRunsAgain, ["booked and listed"];
+    a_restore_between_a_run_and_its_dismissal: site_restores, Router::DismissalsSpanRestores, ["neither booked nor listed"];
+    a_snapshot_amid_a_repetition: site_marks, Router::ClosedSeriesGetLatestMark, ["that its snapshot has"];
     an_expired_cart_that_returns: site_marks, Router::WatchersSeeEndedValues, ["has ended before"];
     a_ttl_that_counts_a_downtime: site_marks, Router::TtlsCountByLaggingTime, ["has ended early"];
     a_cart_that_ends_between_second_runs: site_disasters, Router::SecondRunsEndRenewedValues, ["of a renewed cart"];

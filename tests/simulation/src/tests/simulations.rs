@@ -72,6 +72,7 @@ simulations! {
         [5 "tickets of sites", 3 "sales with a link", 5 "carts of sites", 5 "states of sites"];
     site_marks, first 2, all 4: |seed, bug| sim::run_site_marks(seed, bug).map(scripted), [];
     site_disasters, first 1, all 4: |seed, bug| sim::run_site_disasters(seed, bug).map(scripted), [];
+    site_restores, first 1, all 8: |seed, bug| sim::run_site_restores(seed, bug).map(scripted), [];
     stolen_site, first 1, all 1: |seed, bug| sim::run_stolen_site(seed, bug).map(scripted), [];
     teams: |seed, bug| with(seed, [Feature::Rights, Feature::Quotas], bug), [];
     resumed_watches: |seed, bug| only(seed, Mode::Strong, [Feature::ResumedWatches, Feature::Switches], bug), [];

@@ -4,10 +4,12 @@
 //! | --- | --- |
 //! | `shop` | the machine of a site, and its faults |
 //! | `chain` | shops sell while faults hit both sides |
+//! | `restores` | sales, restores and second runs in any order |
 //! | `scripts` | faults that need several steps in the right order |
 //! | `theft` | the requests that a stolen key can make |
 
 mod chain;
+mod restores;
 mod scripts;
 mod shop;
 mod theft;
@@ -21,6 +23,7 @@ use duet_proto::{Grant, Grantee, Kind, Listed, Right};
 use self::shop::Shop;
 pub use self::{
     chain::run_chain,
+    restores::run_site_restores,
     scripts::{run_site_disasters, run_site_marks},
     theft::run_stolen_site,
 };

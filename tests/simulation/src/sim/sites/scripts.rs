@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use duet_client::{Check, Element, Fate, KeyRange, Namespace, Refusal, Submitted, Ticket};
-use duet_proto::{Action, Grant, Grantee, NodeId, Right, portion::Shrunk, sites::Series};
+use duet_client::{Check, DeferredWrite, Element, Fate, KeyRange, Namespace, Refusal, Submitted, Ticket};
+use duet_proto::{Grant, Grantee, NodeId, Right, portion::Shrunk, sites::Series};
 use tokio::time::{sleep, timeout};
 
-use super::{Office, Shop, contents, ttls};
+use super::{Office, Shop, contents, restores, ttls};
 use crate::sim::{
     Bug, Finding, Plan, duet,
     placement::{check, switch},
@@ -58,6 +58,7 @@ pub fn run_site_marks(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
                 .await?;
         }
         sleep(NOTICE).await;
+        let amid_repetition = Saved::take(&office.run.client).await?;
 
         // The office works the notes off.
         let notes = KeyRange::prefix("shop-1/note/");
@@ -89,6 +90,12 @@ pub fn run_site_marks(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             ttls::abandon_a_cart(&office, &shop).await?;
             ttls::miss_a_night(&office, &mut shop, seed).await?;
             fill_a_batch(&office, &shop).await?;
+        } else {
+            until(async || amid_repetition.replace(&office.run.client).await).await?;
+            restores::await_review(&office, &shop, 0).await?;
+            let listed = carts.deferred().all().await.map_err(text)?;
+            let is_note = |write: &DeferredWrite| write.intent.to_op().keys().any(|key| key == "shop-1/notes");
+            check(!listed.iter().any(is_note), "a restore lists a write that its snapshot has")?;
         }
         shop.machine.crash()?;
         office.run.finish().await
@@ -154,9 +161,6 @@ pub fn run_site_disasters(seed: u64, planted: Option<Bug>) -> Result<(), Finding
         resume_an_image(&office, &mut shop).await?;
         miss_changes(&mut office, &shop).await?;
         restore(&office, &shop).await?;
-        if seed.is_multiple_of(2) {
-            restore_a_cart(&office, &shop).await?;
-        }
         lose_a_grant(&office, &mut shop).await?;
         recover(&mut office, &mut shop, seed).await?;
         shop.machine.crash()?;
@@ -304,7 +308,6 @@ async fn restore(office: &Office, shop: &Shop) -> Result<(), String> {
     let kept = book("saved").await?;
     let saved = Saved::take(&office.run.client).await?;
     let undone = book("restored").await?;
-    let newer = Saved::take(&office.run.client).await?;
     shop.machine.set_link(false);
     let ticket = defer(&stock, "restored").await?;
     until(async || saved.replace(&office.run.client).await).await?;
@@ -318,85 +321,9 @@ async fn restore(office: &Office, shop: &Shop) -> Result<(), String> {
     office.await_equal(shop).await?;
     has_count(&office.stock, "restored", Some(10)).await?;
 
-    let await_refusals = async |refusals: usize, when: &str| {
-        for stock in [&office.stock, &stock] {
-            until(async || {
-                let listed = stock.deferred().all().await.map_err(text)?;
-                let replaced = listed.iter().filter(|write| write.refusal == Some(Refusal::Replaced)).count();
-                check(replaced == refusals, &format!("{when}, a list has {replaced} of {refusals} refusals"))
-            })
-            .await?;
-        }
-        office.await_equal(shop).await
-    };
-    let later = Saved::take(&office.run.client).await?;
-    until(async || later.replace(&office.run.client).await).await?;
-    office.stock.put("replaced", "again").await.map_err(text)?;
-    // The shop takes this write only after it has reviewed the earlier ones.
-    office.await_equal(shop).await?;
-    let [old, new] = [undone, book("reviewed").await?].map(|ticket| Series::of(ticket.number));
-    // The copies of the refusals would hide that, but the office keeps only so many.
-    check(old < new, "a later write raises the mark above a replaced one")?;
-    await_refusals(2, "after a restore with a later write").await?;
-
-    // One write is run again at the shop, and one at the office.
-    let listed = stock.deferred().all().await.map_err(text)?;
-    stock.run_again(listed.iter().find(|write| write.ticket == undone).ok_or("no refusal")?).await.map_err(text)?;
-    let listed = office.stock.deferred().all().await.map_err(text)?;
-    let write = listed.iter().find(|write| write.ticket.number == ticket.number).ok_or("no copy of a refusal")?;
-    office.stock.run_again(write).await.map_err(text)?;
-    has_count(&office.stock, "restored", Some(12)).await?;
-    until(async || check(matches!(stock.fate(ticket).await, Ok(Some(Fate::Booked))), "a dismissal stays unknown"))
-        .await?;
-
-    // The first snapshot is older than the refusals. The others have writes, which must not be run again then.
-    let with_runs = Saved::take(&office.run.client).await?;
-    for (saved, refusals, when) in [
-        (&saved, 4, "after a second restore"),
-        (&newer, 3, "after a restore has brought back a write"),
-        (&with_runs, 0, "after a restore with the runs"),
-        (&saved, 4, "after a restore has undone the runs"),
-    ] {
-        until(async || saved.replace(&office.run.client).await).await?;
-        await_refusals(refusals, when).await?;
-    }
-    Ok(())
-}
-
-/// An eventual write is run again after a restore. A further restore brings its first run back.
-async fn restore_a_cart(office: &Office, shop: &Shop) -> Result<(), String> {
-    let carts = shop.namespace("carts")?;
-    let add = async |key: &'static str| {
-        until(async || carts.batch().add(key, 1).run().await.map_err(text)).await?;
-        office.await_equal(shop).await
-    };
-    let without = Saved::take(&office.run.client).await?;
-    add("shop-1/teas").await?;
-    let with = Saved::take(&office.run.client).await?;
-
-    for (saved, lost) in [(&without, 1), (&with, 0)] {
-        until(async || saved.replace(&office.run.client).await).await?;
-        office.stock.put("replaced", lost.to_string()).await.map_err(text)?;
-        office.carts.put("shop-1/replaced", lost.to_string()).await.map_err(text)?;
-        office.await_equal(shop).await?;
-        // The shop sends this write only after it has reviewed the earlier ones.
-        add("shop-1/reviewed").await?;
-
-        let mut listed = carts.deferred().all().await.map_err(text)?;
-        let is_tea = |change: &Action| matches!(change, Action::Typed(action) if action.key() == "shop-1/teas");
-        listed.retain(|write| write.intent.changes.iter().any(is_tea));
-        check(listed.len() == lost, &format!("a restore has lost {lost} writes of a cart, and lists {listed:?}"))?;
-        for write in &listed {
-            carts.run_again(write).await.map_err(text)?;
-        }
-        office.await_equal(shop).await?;
-        has_count(&carts, "shop-1/teas", Some(1)).await?;
-    }
-
-    for write in carts.deferred().all().await.map_err(text)? {
-        carts.dismiss_deferred(write.ticket).await.map_err(text)?;
-    }
-    Ok(())
+    // The copies of the refusals would hide a wrong mark, but the office keeps only so many.
+    let [old, new] = [undone, book("later").await?].map(|ticket| Series::of(ticket.number));
+    check(old < new, "a later write raises the mark above a replaced one")
 }
 
 async fn lose_a_grant(office: &Office, shop: &mut Shop) -> Result<(), String> {
