@@ -291,7 +291,7 @@ impl Namespace {
     /// Returns a page with the write of a ticket, if it is listed. At the centre, no site can be asked.
     async fn find_listed(&self, ticket: Ticket) -> Result<OutboxPage, ClientError> {
         if sites::is_site(ticket.node)
-            && let Some(page) = self.ask_replicas(ticket.node, OutboxRequest::Find(ticket.number)).await
+            && let Some(Ok(page)) = self.ask_replicas(ticket.node, OutboxRequest::Find(ticket.number)).await
         {
             return Ok(page);
         }
@@ -311,8 +311,9 @@ impl Namespace {
         match self.handle.outbox(ticket.node, ticket.node, request).await {
             Err(error) if error.class() == crate::Class::Retry || error.code() == "node_not_found" => {
                 match self.ask_replicas(ticket.node, request).await {
-                    Some(page) if !page.writes.is_empty() => Ok(page),
-                    Some(_) if sites::is_site(ticket.node) => {
+                    Some(Ok(page)) if !page.writes.is_empty() => Ok(page),
+                    Some(Err(error)) if sites::is_site(ticket.node) => Err(error),
+                    Some(Ok(_)) if sites::is_site(ticket.node) => {
                         let why = format!("{ticket} is not listed as refused; only its site knows more about it");
                         Err(Error::InvalidRequest { why }.into())
                     }
@@ -349,8 +350,8 @@ impl Namespace {
         Refusals { listed: self.deferred().only_refused(), seen: BTreeMap::new() }
     }
 
-    /// Asks the members for the copied refusals of another node. Returns the first answer.
-    async fn ask_replicas(&self, of: NodeId, request: OutboxRequest) -> Option<OutboxPage> {
+    /// Asks the members for the copied refusals of another node. Returns the first answer, or else the last error.
+    async fn ask_replicas(&self, of: NodeId, request: OutboxRequest) -> Option<Result<OutboxPage, ClientError>> {
         let cluster = &self.handle.cluster;
         let topology = cluster.topology().await.ok()?;
         let info = topology.namespaces.iter().find(|info| info.name == *self.name())?;
@@ -359,20 +360,22 @@ impl Namespace {
         // The members at hand come first, because the others may be behind the same broken link.
         let mut members = Vec::from_iter(info.members.iter().copied().filter(|member| *member != of));
         members.sort_by_key(|member| !cluster.reaches(*member));
+        let mut last = None;
         for member in members {
-            if let Ok(page) = brief.handle.outbox(member, of, request).await {
-                return Some(page);
+            match brief.handle.outbox(member, of, request).await {
+                Err(error) if error.class() != crate::Class::Caller => last = Some(Err(error)),
+                answer => return Some(answer),
             }
         }
-        None
+        last
     }
 
     /// Runs a refused write as an ordinary one of this client, and dismisses it. It replaces the present values, and its TTLs begin now.
     /// Its additions count once, also if it is run several times within 30 days.
     ///
     /// # Errors
-    /// As [`Batch::run`]. `CompareFailed` if a condition of the write does not hold, `InvalidRequest` if the write still waits,
-    /// and `Compacted` if a restore has replaced the namespace meanwhile.
+    /// As [`Batch::run`]. `CompareFailed` if a condition of the write does not hold. `InvalidRequest` if the write still waits,
+    /// or if a restore has replaced the namespace meanwhile.
     pub async fn run_again(&self, write: &DeferredWrite) -> Result<BatchResult, ClientError> {
         self.run_again_if(write, Vec::new()).await
     }
@@ -403,7 +406,7 @@ impl Namespace {
         let explain = |error| match error {
             ClientError::Cluster(Error::Compacted { .. }) => {
                 let why = format!("a restore has just replaced {}; see whether it still lists {ticket}", self.name());
-                Error::Compacted { why, first: None }.into()
+                Error::InvalidRequest { why }.into()
             }
             error => error,
         };
@@ -426,7 +429,7 @@ impl Namespace {
             Ok(_) => Ok(result),
             Err(error @ ClientError::Cluster(Error::Compacted { .. })) => Err(explain(error)),
             Err(error) => {
-                let why = format!("the write has run, but may still be listed; dismiss {ticket}: {error}");
+                let why = format!("if {ticket} is still listed, run it again; its additions count once: {error}");
                 Err(Error::OutcomeUnknown { why }.into())
             }
         }
@@ -457,7 +460,9 @@ impl Namespace {
 
     async fn ask_to_dismiss(&self, of: NodeId, request: OutboxRequest) -> Result<OutboxPage, ClientError> {
         match self.handle.outbox(of, of, request).await {
-            Err(error) if error.code() == "node_not_found" => self.ask_replicas(of, request).await.ok_or(error),
+            Err(error) if error.code() == "node_not_found" => {
+                self.ask_replicas(of, request).await.unwrap_or(Err(error))
+            }
             page => page,
         }
     }

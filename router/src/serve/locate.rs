@@ -60,7 +60,7 @@ async fn find(
         match view.namespace(&request.namespace).map(|entry| entry.record.clone()) {
             // Ids only rise.
             Some(record) if id.is_some_and(|id| id < record.id) => {
-                let why = "the namespace was deleted, and its name belongs to another one now".into();
+                let why = "the namespace was deleted or restored, and its name belongs to another one now".into();
                 return Err(Error::Compacted { why, first: None });
             }
             Some(record) if record.epoch >= epoch && id.is_none_or(|id| id == record.id) => {

@@ -23,10 +23,11 @@ impl Outbox {
         if self.totals().refused == 0 || asked.is_some_and(|asked| asked.elapsed() < PATIENCE) {
             return;
         }
+        // The caller may not wait for the answer.
+        *asked = Some(Instant::now());
         if let Err(error) = self.ask_for_dismissals(cluster, &copy).await {
             tracing::debug!(namespace = %copy.name, %error, "the centre has not told its dismissals");
         }
-        *asked = Some(Instant::now());
     }
 
     pub(super) async fn ask_for_dismissals(&self, cluster: &Cluster, copy: &SiteCopy) -> Result<(), Error> {

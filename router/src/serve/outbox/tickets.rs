@@ -3,7 +3,7 @@
 //! The node of a ticket knows its fate. Its namespace also has a *copy* of each refusal, which outlives that node's disk. Other
 //! nodes answer from these copies.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duet_proto::{
@@ -19,6 +19,7 @@ use duet_proto::{
 use duet_store::{Batch, StoreError, View};
 use duet_typed::{Rows as _, Stored};
 use itertools::Itertools;
+use tokio::time::timeout;
 
 use super::{
     Outbox, knows_terms, mark_id, replay,
@@ -32,6 +33,8 @@ use crate::{
 
 /// The writes in one page of a list.
 const LISTED: Portion = Portion::new("listed deferred writes", 1000, 2);
+/// The time for which a site waits for the dismissals of its centre. Its link may just have failed, and its client waits a second.
+const DISMISSALS_WAIT: Duration = Duration::from_millis(600);
 
 /// Answers a request for the tickets of a node. The node that knows the client checks its permissions.
 pub(crate) async fn answer(
@@ -49,7 +52,7 @@ pub(crate) async fn answer(
     let addressed = record.as_ref().and_then(|record| addressed(cluster, record).ok());
     let tickets = Tickets { node, outbox: serving.outboxes.get(name).filter(|_| node == me), record };
     if let Some(outbox) = &tickets.outbox {
-        outbox.learn_dismissals(cluster).await;
+        let _ = timeout(DISMISSALS_WAIT, outbox.learn_dismissals(cluster)).await;
     }
     let read = async |request| {
         let tickets = tickets.clone();
@@ -221,10 +224,12 @@ impl Tickets {
         }
 
         let mut was_dismissed = None;
-        if let Some(outbox) = &self.outbox
-            && outbox.rows.was_issued(store, number)?
-        {
-            was_dismissed = Some(outbox.rows.departure(store, number)?.is_some_and(|departure| !departure.has_run));
+        if let Some(outbox) = &self.outbox {
+            // A write that has run at once gets a ticket only if a restore undoes it.
+            was_dismissed = match outbox.rows.departure(store, number)? {
+                Some(departure) => Some(!departure.has_run),
+                None => outbox.rows.was_issued(store, number)?.then_some(false),
+            };
         }
         Ok(summary(PageSummary { was_dismissed, ..PageSummary::default() }))
     }

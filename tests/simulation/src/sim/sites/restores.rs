@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, future::poll_fn, pin::pin, task::Poll};
 
 use bytes::Bytes;
-use duet_client::{DeferredWrite, Freshness, Namespace};
+use duet_client::{DeferredWrite, Fate, Freshness, Namespace};
 use duet_proto::portion::Shrunk;
 use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
@@ -43,11 +43,11 @@ enum Side {
 
 /// An order that is seldom drawn. Snapshot 0 lacks the sales, 1 has their first runs, and 2 their second runs.
 #[rustfmt::skip]
-const RARE: [Step; 15] = {
-    use Step::{Check, Restore, RunAll, Save, Stall};
+const RARE: [Step; 16] = {
+    use Step::{Check, CutLink, Restore, RunAll, Save, Stall};
     [
         Check, Save, Restore(0), RunAll(Side::Shop), Save,
-        Restore(0), Check, Restore(2), Check, Restore(0), Check, Restore(1), Check,
+        Restore(0), Check, CutLink, Restore(2), Check, Restore(0), Check, Restore(1), Check,
         Restore(0), Stall(Side::Shop, 2, Some(0)),
     ]
 };
@@ -126,7 +126,7 @@ impl Operator<'_> {
     async fn take(&mut self, step: Step) -> Result<(), String> {
         match step {
             Step::Sell => self.sell().await,
-            Step::CutLink => self.shop.machine.set_link(false),
+            Step::CutLink => self.cut_link().await?,
             Step::Switch => switch(&self.office.run.client, "carts").await?,
             Step::Save => self.save().await?,
             Step::Restore(snapshot) => self.restore(snapshot).await?,
@@ -134,7 +134,7 @@ impl Operator<'_> {
             Step::RunAll(side) => {
                 self.check_the_books().await?;
                 for name in NAMESPACES {
-                    run_all_again(&self.namespace(side, name)?).await?;
+                    run_all_again(&self.namespace(side, name)?, side).await?;
                 }
                 self.check_the_books().await?;
             }
@@ -146,6 +146,15 @@ impl Operator<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The shop must list its writes also before it has noticed the cut.
+    async fn cut_link(&self) -> Result<(), String> {
+        sleep(NOTICE).await;
+        self.shop.machine.set_link(false);
+        let mut list = self.shop.namespace("stock")?.deferred();
+        list.all().await.map_err(text)?;
+        check(list.silent().is_empty(), "a site does not list its writes right after a cut")
     }
 
     async fn save(&mut self) -> Result<(), String> {
@@ -236,12 +245,13 @@ impl Operator<'_> {
     }
 }
 
-async fn run_all_again(namespace: &Namespace) -> Result<(), String> {
-    until(async || {
-        for write in namespace.deferred().only_refused().all().await.map_err(text)? {
-            namespace.run_again(&write).await.map_err(text)?;
+async fn run_all_again(namespace: &Namespace, side: Side) -> Result<(), String> {
+    for write in until(async || namespace.deferred().only_refused().all().await.map_err(text)).await? {
+        namespace.run_again(&write).await.map_err(text)?;
+        if let Side::Shop = side {
+            let fate = namespace.fate(write.ticket).await.map_err(text)?;
+            check(fate == Some(Fate::Booked), &format!("a write that was run again has the fate {fate:?}"))?;
         }
-        Ok(())
-    })
-    .await
+    }
+    Ok(())
 }
