@@ -62,8 +62,16 @@ impl Drop for Links {
 #[derive(Debug, Default)]
 struct Sides {
     ports: Mutex<BTreeMap<u16, NodeId>>,
-    processes: Mutex<BTreeMap<NodeId, u32>>,
+    processes: Mutex<BTreeMap<NodeId, Process>>,
     cut: Mutex<BTreeSet<NodeId>>,
+}
+
+/// The process that listens on a port, whoever has started it.
+#[derive(Debug)]
+struct Process {
+    port: u16,
+    /// Its last known id. That spares the search among all processes.
+    pid: Option<u32>,
 }
 
 impl Sides {
@@ -80,26 +88,37 @@ impl Sides {
 
     /// Places a new sender beside the node whose process has its port, if there is one.
     fn identify(&self, port: u16) {
-        let processes = self.processes.lock().clone();
+        let mut processes = self.processes.lock();
         if processes.is_empty() || self.ports.lock().contains_key(&port) {
             return;
         }
-        let sockets = sockets_with_port(port);
-        if let Some((node, _)) = processes.into_iter().find(|(_, pid)| has_any_open(*pid, &sockets)) {
-            self.place(port, node);
+        let table = ["/proc/net/udp", "/proc/net/udp6"].map(|it| fs::read_to_string(it).unwrap_or_default()).concat();
+        let sending = sockets_with_port(&table, port);
+        for (node, process) in &mut *processes {
+            let listening = sockets_with_port(&table, process.port);
+            if listening.is_empty() {
+                continue;
+            }
+            process.pid = process.pid.into_iter().chain(all_pids()).find(|pid| has_any_open(*pid, &listening));
+            if process.pid.is_some_and(|pid| has_any_open(pid, &sending)) {
+                return self.place(port, *node);
+            }
         }
     }
 }
 
 /// Returns the UDP sockets with a port, by the names that Linux gives them among the files of a process.
-fn sockets_with_port(port: u16) -> Vec<PathBuf> {
-    let tables = ["/proc/net/udp", "/proc/net/udp6"].map(|table| fs::read_to_string(table).unwrap_or_default());
+fn sockets_with_port(table: &str, port: u16) -> Vec<PathBuf> {
     let socket = |line: &str| {
         let columns = Vec::from_iter(line.split_whitespace());
         let (address, inode) = (columns.get(1)?, columns.get(9)?);
         address.ends_with(&format!(":{port:04X}")).then(|| format!("socket:[{inode}]").into())
     };
-    tables.iter().flat_map(|table| table.lines()).filter_map(socket).collect()
+    table.lines().filter_map(socket).collect()
+}
+
+fn all_pids() -> impl Iterator<Item = u32> {
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 fn has_any_open(pid: u32, files: &[PathBuf]) -> bool {
@@ -135,9 +154,9 @@ impl Links {
         *self.sides.cut.lock() = nodes.into_iter().collect();
     }
 
-    /// Lets a partition separate all sockets of a process together with `node`. This needs Linux.
-    pub fn add_process(&self, node: NodeId, pid: u32) {
-        self.sides.processes.lock().insert(node, pid);
+    /// Lets a partition separate all sockets of the process that listens on `port` together with `node`. This needs Linux.
+    pub fn add_process(&self, node: NodeId, port: u16) {
+        self.sides.processes.lock().insert(node, Process { port, pid: None });
     }
 
     /// Ends the partition.
@@ -328,9 +347,10 @@ mod tests {
         let links = Links::open([(NodeId(1), 0, 1), (NodeId(2), 0, 2)]).unwrap();
         let forwarder = socket(0).unwrap();
         let port = forwarder.local_addr().unwrap().port();
+        let listener = socket(0).unwrap();
         links.cut([NodeId(2)]);
-        for (pid, passes) in [(std::os::unix::process::parent_id(), true), (std::process::id(), false)] {
-            links.add_process(NodeId(2), pid);
+        for (listening, passes) in [(2, true), (listener.local_addr().unwrap().port(), false)] {
+            links.add_process(NodeId(2), listening);
             links.sides.identify(port);
             assert_eq!(links.sides.pass(port, NodeId(1)), passes);
         }

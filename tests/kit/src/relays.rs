@@ -54,9 +54,14 @@ impl Relays {
         self.links.cut(side.iter().copied().map(NodeId));
     }
 
-    /// Lets a cut also stop the requests that a node forwards for its clients. Call this right after the node's start.
-    pub fn add_process(&self, node: u32, pid: u32) {
-        self.links.add_process(NodeId(node), pid);
+    /// Lets a cut also stop the requests that a node forwards for its clients. Call this before the nodes start.
+    pub fn cut_forwarded_requests(&self) {
+        (1..).zip(&self.ports).for_each(|(node, ports)| self.links.add_process(NodeId(node), ports.inside.number()));
+    }
+
+    /// Lets a cut separate the site that listens on a port, under an id.
+    pub fn add_site(&self, id: u32, port: u16) {
+        self.links.add_process(NodeId(id), port);
     }
 
     /// Removes the cut.

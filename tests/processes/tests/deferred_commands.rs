@@ -138,10 +138,10 @@ fn snapshots_and_backups_keep_the_setting() -> Result<()> {
     Ok(())
 }
 
-/// A playground that stops with the test.
-struct Playground(Child);
+/// A process that stops with the test.
+struct Running(Child);
 
-impl Drop for Playground {
+impl Drop for Running {
     fn drop(&mut self) {
         let _ = kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGTERM);
         let _ = self.0.wait();
@@ -158,8 +158,7 @@ fn the_outage_of_the_readme_runs_in_a_playground() -> Result<()> {
         anyhow::Ok(command)
     };
     ensure!(duet("playground cut 3")?.output()?.status.code() == Some(1), "no playground runs yet");
-    let mut playground =
-        Playground(duet("playground --sites 1 --base-port 0 --json")?.stdout(Stdio::piped()).spawn()?);
+    let mut playground = Running(duet("playground --sites 1 --base-port 0 --json")?.stdout(Stdio::piped()).spawn()?);
     BufReader::new(playground.0.stdout.take().context("no output")?).read_line(&mut String::new())?;
     for command in ["context use playground", "upgrade --raise --timeout 20s"] {
         ensure!(duet(command)?.status()?.success(), "{command}");
@@ -167,6 +166,14 @@ fn the_outage_of_the_readme_runs_in_a_playground() -> Result<()> {
     for unknown in ["playground cut 4", "playground cut shop-2"] {
         ensure!(duet(unknown)?.output()?.status.code() == Some(2), "{unknown}");
     }
+
+    // A cut also reaches a shop that the playground has not started.
+    let home = folder.path().join(".playground/shop-1");
+    let pid = Pid::from_raw(fs::read_to_string(home.join("pid"))?.trim().parse()?);
+    kill(pid, Signal::SIGKILL)?;
+    until("the shop has ended", || Ok(kill(pid, None).is_err()))?;
+    let _shop = Running(Command::new(binary("duetd")?).arg("--config").arg(home.join("duetd.toml")).spawn()?);
+    until("the shop serves", || Ok(duet("ns list --context playground-shop-1")?.output()?.status.success()))?;
 
     let readme = fs::read_to_string(root().join("README.md"))?;
     let section = readme.split("\n## ").find(|section| section.starts_with("Try an outage")).context("no section")?;

@@ -334,7 +334,7 @@ impl Playground {
             .map_err(|e| Failure::failed(format!("cannot start {}: {e}", self.duetd.display())))?;
         let pid = child.id().unwrap_or_default();
         if let Some(links) = &self.links {
-            links.add_process(node, pid);
+            links.add_process(node, self.listen(node).port());
         }
         self.running.insert(node, child);
         replace(&home.join("pid"), format!("{pid}\n").as_bytes())

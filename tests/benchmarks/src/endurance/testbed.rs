@@ -51,6 +51,7 @@ pub(super) struct Testbed {
 impl Testbed {
     pub(super) async fn start() -> Result<Testbed> {
         let relays = Relays::open(NODES)?;
+        relays.cut_forwarded_requests();
         let listeners = (0..NODES).map(|_| Listeners::claim()).collect::<Result<Vec<_>>>()?;
         let mut layout = relays.layout();
         for (host, listeners) in layout.hosts.iter_mut().zip(&listeners) {
@@ -70,7 +71,9 @@ impl Testbed {
 
         let mut shops = BTreeMap::new();
         for id in SHOPS {
-            shops.insert(id, Shop::prepare(id, &mut cluster, &client).await?);
+            let shop = Shop::prepare(id, &mut cluster, &client).await?;
+            relays.add_site(id, shop.cluster.address(1)?.parse::<std::net::SocketAddr>()?.port());
+            shops.insert(id, shop);
         }
 
         let mut testbed = Testbed { cluster, shops, relays, client, listeners, processes: Processes::default() };
@@ -169,7 +172,6 @@ impl Testbed {
         let (cluster, node) = self.locate(id);
         let pid = cluster.pid(node)?;
         let data = cluster.node_folder(node).join("data");
-        self.relays.add_process(id, pid);
         self.processes.lock().insert(id, Process { pid, data });
         Ok(())
     }

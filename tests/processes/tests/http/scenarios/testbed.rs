@@ -32,9 +32,9 @@ impl Testbed {
         }
 
         let mut served = Served::prepare(layout, settings)?;
+        relays.cut_forwarded_requests();
         for node in NODES {
             served.cluster.spawn(node)?;
-            relays.add_process(node, served.cluster.pid(node)?);
         }
         served.set_up()?;
 
@@ -82,7 +82,6 @@ impl Testbed {
         let cluster = &mut self.served.cluster;
         for &node in nodes {
             cluster.spawn_with(node, &[], variables)?;
-            self.relays.add_process(node, cluster.pid(node)?);
         }
 
         nodes.iter().try_for_each(|&node| cluster.wait_ready(node))?;
