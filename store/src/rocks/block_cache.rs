@@ -54,8 +54,9 @@ impl Loan {
     }
 
     fn return_if_idle(&mut self) {
-        if self.cache.get_usage() == self.used {
-            self.cache.set_capacity(self.own);
+        if self.cache.get_usage() == self.used && self.used > self.own {
+            // The allocator could not release the pages around the blocks that stay, so all of them go.
+            self.cache.set_capacity(0);
             self.cache.set_capacity(self.own + self.borrowed);
         }
         self.used = self.cache.get_usage();
@@ -71,7 +72,7 @@ mod tests {
 
     #[test]
     fn borrowed_memory_stays_while_blocks_arrive() {
-        let mut loan = Loan::new(1 << 20, 64 << 20);
+        let mut loan = Loan::new(2 << 20, 64 << 20);
         let folder = tempfile::tempdir().unwrap();
         let mut options = Options::default();
         options.create_if_missing(true);
@@ -87,7 +88,7 @@ mod tests {
         };
         assert!(megabytes_after(0..4000) >= 3);
         assert!(megabytes_after(4000..8000) >= 7);
-        assert!(megabytes_after(0..0) <= 1);
+        assert_eq!(megabytes_after(0..0), 0);
         assert!(megabytes_after(0..8000) >= 7);
     }
 }
