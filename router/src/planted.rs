@@ -196,6 +196,12 @@ pub enum Planted {
     DismissalsSpanRestores,
     /// Tells a site the latest mark of a series whose later writes it will refuse.
     ClosedSeriesGetLatestMark,
+    /// Leaves the puts hidden that a snapshot from the middle of a repetition has.
+    RestoresKeepPutsHidden,
+    /// Takes a write for dismissed if a restore has undone both its second run and its refusal.
+    UndoneRunsSucceed,
+    /// Lets a site run a refused write again before the centre has told its dismissals.
+    SitesRunDismissedWrites,
     /// Shows a watcher the elements that a replay brings only to let them end.
     WatchersSeeEndedValues,
     /// Answers the fresh write of a site before its kept row is synced.

@@ -5,7 +5,7 @@ use duet_gate::ClientContext;
 use duet_proto::{
     Action, Error, KeyRange, Level, NamespaceName, NodeId, Op, Query, Request, Response, Role, Who,
     audit::AuditEvent,
-    deferred::{DeferredWrite, OutboxPage, OutboxRequest, Refusal},
+    deferred::{DeferredWrite, OutboxPage, OutboxRequest, Refusal, check_present},
 };
 
 use super::{Deadline, Service};
@@ -48,9 +48,14 @@ impl OutboxCall<'_> {
                 return Ok(page);
             }
             OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun(number, _) => {
-                let Some(write) = self.ask(OutboxRequest::Find(number)).await?.writes.pop() else {
-                    return Ok(OutboxPage::default());
-                };
+                let mut found = self.ask(OutboxRequest::Find(number)).await?;
+                // A write is also missing if a restore has undone both its run and its refusal.
+                if let (OutboxRequest::DismissAsRun(_, named), Some(present)) = (request, found.summary.namespace)
+                    && !self.service.node.router().has_planted(duet_router::Planted::UndoneRunsSucceed)
+                {
+                    check_present(named, present)?;
+                }
+                let Some(write) = found.writes.pop() else { return Ok(OutboxPage::default()) };
                 dismissible(&write)?;
                 write.check_refused()?;
                 return self.dismiss(&[write], request).await;

@@ -133,6 +133,17 @@ pub enum OutboxRequest {
     DismissAsRun(u64, NamespaceId),
 }
 
+/// Checks that a second run names the `present` namespace. A restore may undo such a run, or bring the first one back.
+///
+/// # Errors
+/// [`Error::Compacted`] if a restore has replaced the `named` one.
+pub fn check_present(named: NamespaceId, present: NamespaceId) -> Result<(), Error> {
+    match present > named {
+        true => Err(Error::Compacted { why: "a restore has replaced the namespace".into(), first: None }),
+        false => Ok(()),
+    }
+}
+
 /// A page of an outbox.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutboxPage {

@@ -180,10 +180,8 @@ impl Call<'_> {
         let mut runs_again = request.options.runs_again > 0;
         planted_bug!(serving.cluster, SitesQueueRunsAgain, runs_again = false);
         if runs_again {
-            if request.options.namespace_id != Some(self.held.cursor.namespace) {
-                return Err(compacted("a restore has replaced the namespace"));
-            }
-            outbox::check_listed(serving, &copy.name, request.options.runs_again)?;
+            let checked = timeout_at(deadline, outbox::check_listed(serving, copy, &request.options));
+            checked.await.map_err(|_| copy.without_link())??;
         }
 
         let was_sent = noted.is_some();

@@ -7,27 +7,54 @@ use duet_proto::{
     sites::{Dismissals, SiteAnswer, SiteRequest},
 };
 use duet_store::{Batch, StoreError};
-use tokio::time::Instant;
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, timeout},
+};
 
-use super::{Outbox, rows::Departure};
+use super::{
+    Outbox,
+    replay::{SITE_MARGIN, TIMEOUT},
+    rows::Departure,
+};
 use crate::cluster::{Cluster, copies::SiteCopy, engines};
 
-/// The time for an answer, and the least time between two questions.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// The time for which an answer counts as current, and the longest time between two questions.
+const CURRENT: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_secs(60);
+
+/// The questions for dismissals. One task asks them, so a client that gives up ends none.
+#[derive(Default)]
+pub(super) struct Questions {
+    wanted: Notify,
+    /// The end of the last one, and its result.
+    last: watch::Sender<Option<(Instant, Result<(), Error>)>>,
+}
 
 impl Outbox {
-    /// Asks the centre, if there is a link and a refusal.
-    pub(super) async fn learn_dismissals(&self, cluster: &Cluster) {
-        let Some(copy) = cluster.copy(&self.rows.name).filter(|copy| copy.uplink.is_up()) else { return };
-        let mut asked = self.asked_for_dismissals.lock().await;
-        if self.totals().refused == 0 || asked.is_some_and(|asked| asked.elapsed() < PATIENCE) {
-            return;
+    /// At a site, asks the centre regularly, and whenever a client needs it.
+    pub(super) async fn follow_dismissals(&self, cluster: &Cluster) {
+        while cluster.config.uplink.is_some() {
+            let _ = timeout(INTERVAL, self.questions.wanted.notified()).await;
+            if let Some(copy) = cluster.copy(&self.rows.name) {
+                let result = self.ask_for_dismissals(cluster, &copy).await;
+                self.questions.last.send_replace(Some((Instant::now(), result)));
+            }
         }
-        // The caller may not wait for the answer.
-        *asked = Some(Instant::now());
-        if let Err(error) = self.ask_for_dismissals(cluster, &copy).await {
-            tracing::debug!(namespace = %copy.name, %error, "the centre has not told its dismissals");
+    }
+
+    /// At a site, waits until the list lacks what the centre has dismissed.
+    pub(super) async fn await_dismissals(&self, cluster: &Cluster) -> Result<(), Error> {
+        let Some(copy) = cluster.copy(&self.rows.name).filter(|_| self.totals().refused > 0) else { return Ok(()) };
+        if !copy.uplink.is_up() {
+            return Err(copy.without_link());
         }
+        let mut last = self.questions.last.subscribe();
+        if !matches!(*last.borrow(), Some((at, Ok(()))) if at.elapsed() < CURRENT) {
+            self.questions.wanted.notify_waiters();
+            let _ = last.changed().await;
+        }
+        last.borrow().as_ref().map_or(Ok(()), |(_, result)| result.clone())
     }
 
     pub(super) async fn ask_for_dismissals(&self, cluster: &Cluster, copy: &SiteCopy) -> Result<(), Error> {
@@ -91,7 +118,7 @@ async fn dismissed(copy: &SiteCopy, from: u64) -> Result<BTreeMap<u64, bool>, Er
     let mut next = Some(from);
     while let Some(from) = next {
         let asked = SiteRequest::Dismissals(Dismissals { namespace: copy.name.clone(), site: NodeId(0), from });
-        match copy.uplink.call(Request::Query(Query::Site(asked.into())), PATIENCE).await {
+        match copy.uplink.call(Request::Query(Query::Site(asked.into())), TIMEOUT + SITE_MARGIN).await {
             Ok(Response::Site(ref answer)) if let SiteAnswer::Dismissed(dismissed) = &**answer => {
                 next = dismissed.last().and_then(|(last, _)| last.checked_add(1));
                 all.extend(dismissed.iter().copied());

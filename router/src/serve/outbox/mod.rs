@@ -33,8 +33,8 @@ mod watches;
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use duet_proto::{
-    Error, Level, Mode, NamespaceId, NamespaceName, NodeId, Problem, ProblemKind, WriteId,
-    deferred::{Mark, MarkId, OutboxStatus},
+    Error, Level, Mode, NamespaceId, NamespaceName, NodeId, Problem, ProblemKind, RequestOptions, WriteId,
+    deferred::{Mark, MarkId, OutboxStatus, check_present},
     readable::{counted, span},
     sites::Series,
 };
@@ -64,7 +64,7 @@ use crate::{
     cluster::{
         Cluster,
         calls::{self, Question, Reply},
-        copies::History,
+        copies::{History, SiteCopy},
         engines, monitor,
     },
 };
@@ -95,7 +95,7 @@ struct Outbox {
     has_queued: Notify,
     /// The last time at which the replay has made progress, and its last obstacle. `None` while it has nothing to do, or no link.
     stall: Mutex<Option<(Instant, String)>>,
-    asked_for_dismissals: tokio::sync::Mutex<Option<Instant>>,
+    questions: dismissals::Questions,
 }
 
 /// The state from which new writes get their numbers.
@@ -175,7 +175,7 @@ impl Outboxes {
                 queue: Mutex::default(),
                 has_queued: Notify::new(),
                 stall: Mutex::default(),
-                asked_for_dismissals: Default::default(),
+                questions: Default::default(),
             });
             self.new.lock().push(outbox.clone());
             self.wake.notify_one();
@@ -287,9 +287,14 @@ pub(crate) fn check_history(serving: &Serving, name: &NamespaceName) {
 }
 
 /// Refuses the second run of a write that a site no longer lists. A restore may just have brought its first run back.
-pub(crate) fn check_listed(serving: &Serving, name: &NamespaceName, number: u64) -> Result<(), Error> {
+pub(crate) async fn check_listed(serving: &Serving, copy: &SiteCopy, options: &RequestOptions) -> Result<(), Error> {
     let cluster = &*serving.cluster;
+    let (name, number) = (&copy.name, options.runs_again);
     let outbox = serving.outboxes.open(name);
+    if !cluster.has_planted(Planted::SitesRunDismissedWrites) {
+        outbox.await_dismissals(cluster).await?;
+    }
+    check_present(options.namespace_id.unwrap_or_default(), copy.origin()?)?;
     if outbox.is_in_doubt(cluster) {
         return Err(engines::changing(name, "this site is looking for the writes that its centre has lost"));
     }

@@ -22,7 +22,7 @@ use duet_proto::{
     sites::Series,
 };
 use duet_store::{Batch, ReadError, StoreError, read_record};
-use futures::{StreamExt, future::join3, stream::FuturesUnordered};
+use futures::{StreamExt, future::join4, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{
@@ -51,7 +51,7 @@ pub(super) const REPLAYED_BYTES: u64 = 1 << 20;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(10);
 /// The addition for a site, whose centre may serve hundreds at once.
-const SITE_MARGIN: Duration = Duration::from_secs(12);
+pub(super) const SITE_MARGIN: Duration = Duration::from_secs(12);
 /// The pause after a failure, and that while the replica catches up.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const REPLICA_PAUSE: Duration = Duration::from_millis(20);
@@ -69,7 +69,8 @@ pub(crate) async fn run(serving: &Serving) -> Error {
     loop {
         draining.extend(std::mem::take(&mut *serving.outboxes.new.lock()).into_iter().map(|outbox| async move {
             let cluster = &*serving.cluster;
-            join3(drain(cluster, &outbox), intake::serve(serving, &outbox), outbox.clean_up(cluster)).await;
+            let intake = intake::serve(serving, &outbox);
+            join4(drain(cluster, &outbox), intake, outbox.clean_up(cluster), outbox.follow_dismissals(cluster)).await;
         }));
         tokio::select! {
             biased;
@@ -104,7 +105,6 @@ async fn drain(cluster: &Cluster, outbox: &Outbox) {
             cluster,
             outbox,
             known: None,
-            addressed: None,
             knows_rules: false,
             most: REPLAYED.get(),
             unfit: None,
@@ -148,8 +148,6 @@ pub(super) struct Drain<'a> {
     pub(super) outbox: &'a Outbox,
     /// The last mark whose refusals are durable.
     pub(super) known: Option<KnownMark>,
-    /// At a site, the namespace of the centre whose marks this step reads.
-    addressed: Option<NamespaceId>,
     /// Whether the node has read the catalog since its last failure.
     knows_rules: bool,
     /// The entries for the next replay. It shrinks until it has found those that a quota refuses.
@@ -227,7 +225,8 @@ impl Drain<'_> {
     async fn step(&mut self) -> Result<(), Error> {
         let cluster = self.cluster;
         let copy = cluster.copy(&self.outbox.rows.name);
-        self.addressed = copy.as_ref().and_then(|copy| copy.origin().ok());
+        // A restore after this moment makes the requests of this step fail.
+        let origin = copy.as_ref().map(|copy| copy.origin());
         let checked = self.outbox.progress.borrow().history;
         if let Some((copy, history)) = copy.as_ref().zip(self.outbox.doubt(cluster, checked)) {
             return self.review(copy, history).await;
@@ -237,7 +236,7 @@ impl Drain<'_> {
         };
         let id = first.id();
         let Some(record) = self.record() else {
-            return self.refuse_all(|entry| entry.id() == id, Refusal::Replaced).await;
+            return self.refuse_all(id.namespace, |entry| entry.id() == id, Refusal::Replaced).await;
         };
         if (record.id, record.epoch) < (id.namespace, id.epoch) {
             return Err(engines::changing(&self.outbox.rows.name, "this node is reading the catalog"));
@@ -245,8 +244,8 @@ impl Drain<'_> {
 
         let own = mark_id(cluster, id.namespace, first.terms.is_some());
         let series = Series::of(first.number);
-        let (mark, addressed) = match &copy {
-            Some(copy) => (MarkId::of_series(NodeId(0), series), copy.origin()?),
+        let (mark, addressed) = match origin {
+            Some(origin) => (MarkId::of_series(NodeId(0), series), origin?),
             None => (own, record.id),
         };
         let closed = match &copy {
@@ -266,11 +265,12 @@ impl Drain<'_> {
         let place = Place { origin: id.namespace, present: record.id, era: record.era(), mark, addressed, is_closed };
         let Some(KnownMark { number: mark, .. }) = self.known.filter(|known| known.place == place) else {
             self.check_links(&record)?;
-            return match self.send(place, 0, Vec::new(), 0).await {
-                Err(Error::NamespaceNotFound { .. }) if is_closed => {
-                    self.refuse_all(is_alike, Refusal::Replaced).await
+            return match (self.read_mark(place).await, &copy) {
+                (Err(Error::NamespaceNotFound { .. }), _) if is_closed => {
+                    self.refuse_all(addressed, is_alike, Refusal::Replaced).await
                 }
-                sent => sent,
+                (Ok(_), Some(copy)) => self.mend(copy, place).await,
+                (read, _) => read.map(drop),
             };
         };
         let deletable = if closed.is_none() { mark.min(self.mark_of_replica(&record, own)?) } else { mark };
@@ -279,7 +279,7 @@ impl Drain<'_> {
             return self.settle(ran.into_iter().map(|entry| (entry, None)).collect(), true).await;
         }
         if let Some(refusal) = closed {
-            return self.refuse_all(is_alike, refusal).await;
+            return self.refuse_all(addressed, is_alike, refusal).await;
         }
 
         let synced = self.outbox.progress.borrow().synced;
@@ -448,14 +448,15 @@ impl Drain<'_> {
         Ok(cluster.monitor.sensors.get().zip(chain).is_some_and(|(sensors, chain)| sensors.refuses(&chain)))
     }
 
+    /// Asks for a mark, stores its refusals, and returns its number.
+    pub(super) async fn read_mark(&mut self, place: Place) -> Result<u64, Error> {
+        self.known = None;
+        self.send(place, 0, Vec::new(), 0).await?;
+        Ok(self.known.map_or(0, |known| known.number))
+    }
+
     /// Sends a replay, and stores the refusals in the mark of its answer.
-    pub(super) async fn send(
-        &mut self,
-        place: Place,
-        after: u64,
-        writes: Vec<ReplayedWrite>,
-        bytes: u64,
-    ) -> Result<(), Error> {
+    async fn send(&mut self, place: Place, after: u64, writes: Vec<ReplayedWrite>, bytes: u64) -> Result<(), Error> {
         let cluster = self.cluster;
         let me = cluster.config.me;
         let name = &self.outbox.rows.name;
@@ -479,9 +480,8 @@ impl Drain<'_> {
             let unsure =
                 self.waiting(sent + 1, usize::MAX, |entry| (sent + 1..=mark.number).contains(&entry.number))?;
             if !unsure.is_empty() {
-                return self
-                    .refuse(unsure.into_iter().map(|entry| (entry, Some(Refusal::MayHaveRun))).collect(), false)
-                    .await;
+                let unsure = unsure.into_iter().map(|entry| (entry, Some(Refusal::MayHaveRun))).collect();
+                return self.refuse(place.addressed, unsure, false).await;
             }
         }
         let causes = BTreeMap::from_iter(mark.causes);
@@ -514,7 +514,7 @@ impl Drain<'_> {
         }
         if !refused.is_empty() {
             // After a crash, the mark still has these refusals, so their copies are sent again.
-            self.refuse(refused, true).await?;
+            self.refuse(place.addressed, refused, true).await?;
             self.outbox.sync(cluster).await.map_err(|error| error.at(me))?;
         }
         let copies = causes.into_iter().filter(|(_, cause)| cause.failed == Some(Failed::AsCopy));
@@ -524,19 +524,28 @@ impl Drain<'_> {
     }
 
     /// Refuses the next entries of an epoch that has ended.
-    async fn refuse_all(&self, has_ended: impl Fn(&Entry) -> bool, refusal: Refusal) -> Result<(), Error> {
+    async fn refuse_all(
+        &self,
+        addressed: NamespaceId,
+        has_ended: impl Fn(&Entry) -> bool,
+        refusal: Refusal,
+    ) -> Result<(), Error> {
         let entries = self.waiting(0, REPLAYED.get(), has_ended)?;
-        self.refuse(entries.into_iter().map(|entry| (entry, Some(refusal))).collect(), false).await
+        self.refuse(addressed, entries.into_iter().map(|entry| (entry, Some(refusal))).collect(), false).await
     }
 
-    /// Stores refusals. The namespace that has the name now gets their copies first.
-    pub(super) async fn refuse(&self, refused: Vec<(Entry, Option<Refusal>)>, is_marked: bool) -> Result<(), Error> {
+    /// Stores refusals. The `addressed` namespace gets their copies first, if the name still has one.
+    pub(super) async fn refuse(
+        &self,
+        addressed: NamespaceId,
+        refused: Vec<(Entry, Option<Refusal>)>,
+        is_marked: bool,
+    ) -> Result<(), Error> {
         let me = self.cluster.config.me;
         if let Some(record) = self.record() {
             let copy =
                 |(entry, refusal): &(Entry, _)| tickets::copy_of(Entry { refusal: *refusal, ..entry.clone() }, me);
             let copies = refused.iter().filter(|(entry, _)| entry.terms.is_some()).map(copy).collect();
-            let addressed = self.addressed.map_or_else(|| tickets::addressed(self.cluster, &record), Ok)?;
             tickets::send_copies(self.cluster, &self.outbox.rows.name, &record, addressed, me, copies).await?;
         }
         self.settle(refused, is_marked).await

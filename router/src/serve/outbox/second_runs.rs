@@ -42,8 +42,6 @@ const SCARCE_BYTES: u64 = 1 << 30;
 const KEPT_BYTES_IF_SCARCE: u64 = 64 << 20;
 /// The time between two deletions of older ones. A site that has not heard of its centre since may have missed a recovery.
 const CLEAN_UP: Duration = Duration::from_secs(600);
-/// The time between two questions for dismissals.
-const DISMISSALS: Duration = Duration::from_secs(60);
 
 /// The plain values that second runs leave, by their keys and numbers.
 #[derive(Default)]
@@ -96,13 +94,10 @@ impl Outbox {
         Ok(())
     }
 
-    /// At a site, deletes the kept writes that are too old or fill the disk, and the refusals that the centre has dismissed.
+    /// At a site, deletes the kept writes that are too old or fill the disk.
     pub(super) async fn clean_up(&self, cluster: &Cluster) {
         while cluster.config.uplink.is_some() {
-            for _ in 0..CLEAN_UP.as_secs() / DISMISSALS.as_secs() {
-                sleep(DISMISSALS).await;
-                self.learn_dismissals(cluster).await;
-            }
+            sleep(CLEAN_UP).await;
             if let Err(error) = self.forget_kept(cluster).await {
                 tracing::warn!(namespace = %self.rows.name, %error, "cannot delete the old writes of an outbox");
             }
@@ -161,16 +156,16 @@ impl Drain<'_> {
             };
             let place = place(series, closed(&first).is_some());
 
-            self.send(place, 0, Vec::new(), 0).await?;
-            let mark = self.known.map_or(0, |known| known.number);
-            self.refuse_skipped(series, mark).await?;
+            let mark = self.read_mark(place).await?;
+            self.refuse_skipped(place, mark).await?;
+            self.mend(copy, place).await?;
             while let Some(mark) = self.known.map(|known| known.number)
                 && let lost = self.lost(series, mark).map_err(fault)?
                 && let Some(refusal) = lost.first().map(closed)
             {
                 let lost = Vec::from_iter(lost.into_iter().take_while(|entry| closed(entry) == refusal));
                 if let Some(refusal) = refusal {
-                    self.refuse_lost(lost, refusal).await?;
+                    self.refuse_lost(place, lost, refusal).await?;
                 } else {
                     tracing::info!(namespace = %copy.name, writes = lost.len(), "the centre has lost writes, which run again");
                     if !std::mem::replace(&mut knows_lives, true) {
@@ -190,6 +185,32 @@ impl Drain<'_> {
         self.kept_lives = KeptLives::default();
         copy.wanted.notify_one();
         outbox.note_history(cluster, history).map_err(fault)
+    }
+
+    /// Sends the writes between the latest and the highest mark of a closed series once more. A snapshot from the middle of a
+    /// repetition has them, but the repeated puts of earlier writes hide theirs.
+    pub(super) async fn mend(&mut self, copy: &SiteCopy, place: Place) -> Result<(), Error> {
+        let Drain { cluster, outbox, known, .. } = *self;
+        let highest = known.map_or(0, |known| known.number);
+        if !place.is_closed || highest == 0 || copy.known().granted.is_none() {
+            return Ok(());
+        }
+        planted_bug!(cluster, RestoresKeepPutsHidden, return Ok(()));
+        let open = Place { is_closed: false, ..place };
+        self.read_mark(open).await?;
+        while let Some(latest) = self.known.map(|known| known.number)
+            && let from = place.mark.series().base().max(latest + 1)
+            && let hidden = self
+                .sent_between(from, highest)
+                .and_then(|sent| first_entries(sent.filter_ok(|entry| entry.refusal.is_none()), self.most, |_| true))
+                .map_err(|error| error.at(cluster.config.me))?
+            && !hidden.is_empty()
+        {
+            self.replay(open, latest, hidden).await?;
+            *outbox.stall.lock() = None;
+        }
+        self.known = known;
+        Ok(())
     }
 
     /// Follows the TTLs of typed values through all kept and waiting writes.
@@ -249,26 +270,34 @@ impl Drain<'_> {
     }
 
     /// Lists the writes that a mark covers although its member had lacked them. No survivor can tell whether it has them.
-    async fn refuse_skipped(&self, series: Series, mark: u64) -> Result<(), Error> {
+    async fn refuse_skipped(&self, place: Place, mark: u64) -> Result<(), Error> {
         loop {
-            let skipped = self.kept_of(series, 0).and_then(|kept| {
+            let skipped = self.kept_of(place.mark.series(), 0).and_then(|kept| {
                 first_entries(kept.filter_ok(|entry| entry.is_skipped), self.most, |entry| entry.number <= mark)
             });
             match skipped.map_err(|error| error.at(self.cluster.config.me))? {
                 skipped if skipped.is_empty() => return Ok(()),
-                skipped => self.refuse_lost(skipped, Refusal::MayHaveRun).await?,
+                skipped => self.refuse_lost(place, skipped, Refusal::MayHaveRun).await?,
             }
         }
     }
 
     /// Returns the next kept writes above a mark, with those between them that still wait.
     fn lost(&self, series: Series, mark: u64) -> Result<Vec<Entry>, StoreError> {
+        let last = self.outbox.rows.last_kept(&**self.cluster.strong.store(), series)?;
+        first_entries(self.sent_between(series.base().max(mark + 1), last)?, self.most, |_| true)
+    }
+
+    /// Returns the kept and the waiting writes from one number to another.
+    fn sent_between(
+        &self,
+        from: u64,
+        to: u64,
+    ) -> Result<impl Iterator<Item = Result<Entry, StoreError>>, StoreError> {
         let rows = &self.outbox.rows;
         let store = &**self.cluster.strong.store();
-        let from = series.base().max(mark + 1);
-        let last = rows.last_kept(store, series)?;
         let both = in_order(rows.kept(store, from)?, rows.waiting(store, from.max(self.outbox.totals().first))?);
-        first_entries(both, self.most, |entry| entry.number <= last)
+        Ok(both.take_while(move |entry| !entry.as_ref().is_ok_and(|entry| entry.number > to)))
     }
 
     /// Returns the next refused writes from a number on.
@@ -288,6 +317,7 @@ impl Drain<'_> {
         let fault = |error: StoreError| error.at(cluster.config.me);
         planted_bug!(cluster, SitesListRestoredWrites, return Ok(()));
         let mut asked = None;
+        let mut mark = 0;
         let mut from = 0;
         while let listed = self.listed(from)?
             && let Some(last) = listed.last()
@@ -296,14 +326,13 @@ impl Drain<'_> {
             for entry in listed.into_iter().filter(|entry| entry.refusal == Some(Refusal::Replaced)) {
                 let series = Series::of(entry.number);
                 if asked.replace(series) != Some(series) {
-                    self.known = None;
-                    self.send(place(series), 0, Vec::new(), 0).await?;
+                    mark = self.read_mark(place(series)).await?;
                 }
-                if self.known.is_none_or(|mark| mark.number < entry.number) {
+                if mark < entry.number {
                     continue;
                 }
                 if entry.is_skipped {
-                    self.refuse(vec![(entry, Some(Refusal::MayHaveRun))], false).await?;
+                    self.refuse(place(series).addressed, vec![(entry, Some(Refusal::MayHaveRun))], false).await?;
                     continue;
                 }
 
@@ -339,13 +368,13 @@ impl Drain<'_> {
     }
 
     /// Lists the lost writes that must not run again, and forgets them. A refusal that has changed nothing stays as it is.
-    async fn refuse_lost(&self, lost: Vec<Entry>, refusal: Refusal) -> Result<(), Error> {
+    async fn refuse_lost(&self, place: Place, lost: Vec<Entry>, refusal: Refusal) -> Result<(), Error> {
         let Drain { cluster, outbox, .. } = *self;
         let mut forgotten = Batch::new();
         lost.iter().for_each(|entry| outbox.rows.forget(&mut forgotten, entry.number));
         let undone = lost.into_iter().filter(|entry| entry.refusal.is_none() || entry.cause.otherwise_ran);
         let refuse = |entry| (Entry { cause: Cause::default(), ..entry }, Some(refusal));
-        self.refuse(undone.map(refuse).collect(), false).await?;
+        self.refuse(place.addressed, undone.map(refuse).collect(), false).await?;
         cluster.strong.store().write(forgotten).map_err(|error| error.at(cluster.config.me))
     }
 

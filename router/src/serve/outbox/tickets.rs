@@ -10,7 +10,7 @@ use duet_proto::{
     Error, KeyRange, NamespaceId, NamespaceName, NodeId,
     deferred::{
         DeferredWrite, DetailedPage, Handling, OutboxPage, OutboxRequest, PageSummary, Replay, ReplayedWrite, Ticket,
-        refusal_keys,
+        check_present, refusal_keys,
     },
     frame, planted_bug,
     portion::{PAGE_BYTES, Portion},
@@ -33,7 +33,7 @@ use crate::{
 
 /// The writes in one page of a list.
 const LISTED: Portion = Portion::new("listed deferred writes", 1000, 2);
-/// The time for which a site waits for the dismissals of its centre. Its link may just have failed, and its client waits a second.
+/// The time for which a list waits for the dismissals of the centre. The link may just have failed, and the client waits a second.
 const DISMISSALS_WAIT: Duration = Duration::from_millis(600);
 
 /// Answers a request for the tickets of a node. The node that knows the client checks its permissions.
@@ -49,10 +49,10 @@ pub(crate) async fn answer(
     if node != me && !record.as_ref().is_some_and(|record| engines::serves(cluster, record)) {
         return Err(Error::Unavailable { node: me, why: format!("it has no replica of {name}") });
     }
-    let addressed = record.as_ref().and_then(|record| addressed(cluster, record).ok());
     let tickets = Tickets { node, outbox: serving.outboxes.get(name).filter(|_| node == me), record };
+    let present = || addressed(cluster, tickets.record.as_ref()?).ok();
     if let Some(outbox) = &tickets.outbox {
-        let _ = timeout(DISMISSALS_WAIT, outbox.learn_dismissals(cluster)).await;
+        let _ = timeout(DISMISSALS_WAIT, outbox.await_dismissals(cluster)).await;
     }
     let read = async |request| {
         let tickets = tickets.clone();
@@ -62,8 +62,9 @@ pub(crate) async fn answer(
 
     let (mut from, to) = match request {
         OutboxRequest::Find(_) => {
+            let namespace = present().filter(|_| knows_terms(cluster));
             let mut page = read(request).await?;
-            page.summary.namespace = addressed.filter(|_| knows_terms(cluster));
+            page.summary.namespace = namespace;
             return Ok(page);
         }
         OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun(number, _) => {
@@ -78,7 +79,7 @@ pub(crate) async fn answer(
     }
 
     let mut ran_in = if let OutboxRequest::DismissAsRun(_, namespace) = request { Some(namespace) } else { None };
-    planted_bug!(cluster, DismissalsSpanRestores, ran_in = ran_in.and(addressed));
+    planted_bug!(cluster, DismissalsSpanRestores, ran_in = ran_in.and(present()));
     let mut dismissed = 0;
     loop {
         let limit = u32::try_from(to.saturating_sub(from).saturating_add(1)).unwrap_or(u32::MAX);
@@ -118,7 +119,7 @@ pub(super) fn copy_of(entry: Entry, node: NodeId) -> (u64, Option<Bytes>) {
 }
 
 /// Returns the id that requests name. For a site, it is that of the namespace at the centre.
-pub(super) fn addressed(cluster: &Cluster, record: &NamespaceRecord) -> Result<NamespaceId, Error> {
+fn addressed(cluster: &Cluster, record: &NamespaceRecord) -> Result<NamespaceId, Error> {
     cluster.copy_by_id(record.id).map_or(Ok(record.id), |copy| copy.origin())
 }
 
@@ -270,7 +271,8 @@ impl Tickets {
         ran_in: Option<NamespaceId>,
     ) -> Result<(), Error> {
         let was_run_again = ran_in.is_some();
-        let check_run = |record: &NamespaceRecord| ran_in.map_or(Ok(()), |id| check_present(cluster, record, id));
+        let check_run =
+            |record: &NamespaceRecord| ran_in.map_or(Ok(()), |id| check_present(id, addressed(cluster, record)?));
         let fault = |error: StoreError| error.at(cluster.config.me);
         let store = &**cluster.strong.store();
         let keeps = was_run_again && cluster.copy(name).is_some();
@@ -309,14 +311,6 @@ impl Tickets {
         outbox.write(cluster, batch, totals).map_err(fault)?;
         drop(turn);
         outbox.sync(cluster).await.map_err(fault)
-    }
-}
-
-/// Refuses a request for a namespace that a restore has replaced.
-fn check_present(cluster: &Cluster, record: &NamespaceRecord, id: NamespaceId) -> Result<(), Error> {
-    match addressed(cluster, record)? > id {
-        true => Err(Error::Compacted { why: "a restore has replaced the namespace".into(), first: None }),
-        false => Ok(()),
     }
 }
 

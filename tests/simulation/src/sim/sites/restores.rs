@@ -1,10 +1,11 @@
 //! A shop sells, while an operator saves, restores, and runs the listed sales again, in any order.
 
-use std::{collections::BTreeSet, future::poll_fn, pin::pin, task::Poll};
+use std::{collections::BTreeSet, pin::pin};
 
 use bytes::Bytes;
 use duet_client::{DeferredWrite, Fate, Freshness, Namespace};
 use duet_proto::portion::Shrunk;
+use futures::poll;
 use rand::{RngExt, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::sleep;
@@ -31,7 +32,8 @@ enum Step {
     /// Lets the shop review its writes, and checks the books.
     Check,
     RunAll(Side),
-    /// Begins to run a listed write again. After some requests, the client stalls while the office restores a snapshot, or else saves one.
+    /// Begins to run a listed write again. After some requests, and before the dismissal, the client stalls while the office restores
+    /// a snapshot, or else saves one.
     Stall(Side, u32, Option<usize>),
 }
 
@@ -43,12 +45,12 @@ enum Side {
 
 /// An order that is seldom drawn. Snapshot 0 lacks the sales, 1 has their first runs, and 2 their second runs.
 #[rustfmt::skip]
-const RARE: [Step; 16] = {
+const RARE: [Step; 17] = {
     use Step::{Check, CutLink, Restore, RunAll, Save, Stall};
     [
         Check, Save, Restore(0), RunAll(Side::Shop), Save,
         Restore(0), Check, CutLink, Restore(2), Check, Restore(0), Check, Restore(1), Check,
-        Restore(0), Stall(Side::Shop, 2, Some(0)),
+        Restore(0), Stall(Side::Shop, 9, Some(0)), Stall(Side::Office, 9, Some(3)),
     ]
 };
 
@@ -141,7 +143,7 @@ impl Operator<'_> {
             Step::Stall(side, requests, snapshot) => {
                 for name in NAMESPACES {
                     self.check_the_books().await?;
-                    self.stall_a_run(&self.namespace(side, name)?, requests, snapshot).await?;
+                    self.stall_a_run(side, name, requests, snapshot).await?;
                 }
             }
         }
@@ -179,24 +181,31 @@ impl Operator<'_> {
 
     async fn stall_a_run(
         &mut self,
-        namespace: &Namespace,
-        mut requests: u32,
+        side: Side,
+        name: &str,
+        requests: u32,
         snapshot: Option<usize>,
     ) -> Result<(), String> {
+        let namespace = self.namespace(side, name)?;
         let listed = until(async || namespace.deferred().only_refused().all().await.map_err(text)).await?;
         let Some(write) = listed.choose(&mut self.rng) else { return Ok(()) };
-        self.stalled.extend(write.intent.to_op().keys().cloned());
+        let key = write.intent.to_op().keys().next().cloned().unwrap_or_default();
+        self.stalled.insert(key.clone());
+        let counter = self.namespace(Side::Office, name)?.freshness(Freshness::Quorum).counter(key);
+        let is_booked = async || Ok::<_, String>(until(async || counter.get().await.map_err(text)).await?.is_some());
         let mut run = pin!(namespace.run_again(write));
-        let has_ended = poll_fn(|context| {
-            requests -= 1;
-            let has_ended = run.as_mut().poll(context).is_ready();
-            if has_ended || requests == 0 { Poll::Ready(has_ended) } else { Poll::Pending }
-        });
-        if has_ended.await {
-            return Ok(());
+        for _ in 0..requests {
+            if poll!(&mut run).is_ready() {
+                return Ok(());
+            }
+            sleep(NOTICE / 10).await;
+            if is_booked().await? {
+                break;
+            }
         }
 
-        sleep(NOTICE / 10).await;
+        // The office then has only the refusals of its snapshot.
+        self.shop.machine.set_link(matches!(side, Side::Shop));
         match snapshot {
             Some(snapshot) => self.restore(snapshot).await?,
             None => self.save().await?,
@@ -204,8 +213,7 @@ impl Operator<'_> {
         if snapshot.is_some_and(|snapshot| snapshot.is_multiple_of(2)) {
             self.check_the_books().await?;
         }
-        drop(run.await);
-        Ok(())
+        check(run.await.is_err() || is_booked().await?, "a second run succeeds although a restore has undone it")
     }
 
     fn namespace(&self, side: Side, name: &str) -> Result<Namespace, String> {

@@ -6,7 +6,7 @@ use duet_client::{Check, DeferredWrite, Element, Fate, KeyRange, Namespace, Refu
 use duet_proto::{Grant, Grantee, NodeId, Right, portion::Shrunk, sites::Series};
 use tokio::time::{sleep, timeout};
 
-use super::{Office, Shop, contents, restores, ttls};
+use super::{Office, Shop, contents, restores, shop::DISTANCE, ttls};
 use crate::sim::{
     Bug, Finding, Plan, duet,
     placement::{check, switch},
@@ -96,6 +96,8 @@ pub fn run_site_marks(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             let listed = carts.deferred().all().await.map_err(text)?;
             let is_note = |write: &DeferredWrite| write.intent.to_op().keys().any(|key| key == "shop-1/notes");
             check(!listed.iter().any(is_note), "a restore lists a write that its snapshot has")?;
+            let last = contents(&office.carts, &KeyRange::key("shop-1/last")).await?.remove("shop-1/last");
+            check(last == Some((NOTES - 1).to_string()), &format!("a restore has left the put {last:?} of a site"))?;
         }
         shop.machine.crash()?;
         office.run.finish().await
@@ -158,6 +160,7 @@ pub fn run_site_disasters(seed: u64, planted: Option<Bug>) -> Result<(), Finding
         let mut shop = office.open_shop(1).await?;
         clone(&mut office, &shop).await?;
         forget_a_refusal(&office, &mut shop).await?;
+        dismiss_far_away(&office, &shop).await?;
         resume_an_image(&office, &mut shop).await?;
         miss_changes(&mut office, &shop).await?;
         restore(&office, &shop).await?;
@@ -242,6 +245,43 @@ async fn forget_a_refusal(office: &Office, shop: &mut Shop) -> Result<(), String
     sleep(NOTICE).await;
     has_count(&office.stock, "tart", Some(4)).await?;
     check(matches!(stock.fate(ticket).await, Ok(Some(Fate::Booked))), "a site lists a write that the office has run")
+}
+
+/// The office dismisses two sales. Its answers take longer than a list of the shop waits for them.
+async fn dismiss_far_away(office: &Office, shop: &Shop) -> Result<(), String> {
+    let stock = shop.namespace("stock")?;
+    for runs_again in [true, false] {
+        shop.machine.set_link(false);
+        let is_missing = [(Element::counter("pie"), Check::Absent)];
+        let sale = stock.batch().when_elements(is_missing, |then| then.add("pies", 1), |otherwise| otherwise);
+        let Ok(Submitted::Deferred(ticket)) = sale.run_or_defer().await else {
+            return Err("a sale gets no ticket".into());
+        };
+        office.stock.counter("pie").set(1).await.map_err(text)?;
+        shop.machine.set_link(true);
+        is_refused(&stock, ticket, Refusal::Condition).await?;
+        let listed = stock.deferred_write(ticket).await.map_err(text)?.ok_or("the shop lists no refusal")?;
+        let central = until(async || office.stock.deferred().all().await.map_err(text)).await?;
+        office.stock.dismiss_deferred(central.first().ok_or("no refusal")?.ticket).await.map_err(text)?;
+        office.stock.delete("pie").await.map_err(text)?;
+
+        shop.machine.set_distance(Duration::from_millis(400));
+        sleep(NOTICE).await;
+        if runs_again {
+            drop(stock.run_again(&listed).await);
+        }
+        until(async || {
+            check(
+                matches!(stock.fate(ticket).await, Ok(Some(Fate::Dismissed | Fate::Booked))),
+                "a distant site lists what the office has dismissed",
+            )
+        })
+        .await?;
+        shop.machine.set_distance(DISTANCE);
+        office.await_equal(shop).await?;
+    }
+    let sold = office.stock.counter("pies").get().await.map_err(text)?;
+    check(sold.is_none(), "a site has run a write that the office has dismissed")
 }
 
 /// Two starts with the same disk and the same random numbers are like one process that resumes from an image of its memory.

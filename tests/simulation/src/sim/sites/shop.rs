@@ -26,7 +26,7 @@ use crate::sim::{
 };
 
 /// The time of a packet between a shop and the office.
-const DISTANCE: Duration = Duration::from_millis(12);
+pub(super) const DISTANCE: Duration = Duration::from_millis(12);
 
 pub(super) struct Shop {
     pub(super) name: String,
@@ -160,6 +160,13 @@ impl Machine {
 
     pub(super) fn set_clock_ahead(&self, days: i64) {
         self.clock.offset_ms.store(days * 86_400_000, Ordering::Relaxed);
+    }
+
+    /// Sets the time of a packet between the site and its centre.
+    pub(super) fn set_distance(&self, delay: Duration) {
+        for (from, to) in (1..=self.centre).flat_map(|node| self.ways(node)) {
+            self.net.set_link(from, to, Some(Link { delay: delay..delay + Duration::from_millis(1), ..Link::CALM }));
+        }
     }
 
     /// Lets the site reach only some nodes of the centre.
