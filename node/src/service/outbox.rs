@@ -49,13 +49,15 @@ impl OutboxCall<'_> {
             }
             OutboxRequest::Dismiss(number) | OutboxRequest::DismissAsRun(number, _) => {
                 let mut found = self.ask(OutboxRequest::Find(number)).await?;
-                // A write is also missing if a restore has undone both its run and its refusal.
-                if let (OutboxRequest::DismissAsRun(_, named), Some(present)) = (request, found.summary.namespace)
-                    && !self.service.node.router().has_planted(duet_router::Planted::UndoneRunsSucceed)
-                {
-                    check_present(named, present)?;
-                }
-                let Some(write) = found.writes.pop() else { return Ok(OutboxPage::default()) };
+                let Some(write) = found.writes.pop() else {
+                    // A restore may have undone both the run and the copy of the refusal.
+                    if let (OutboxRequest::DismissAsRun(_, named), Some(present)) = (request, found.summary.namespace)
+                        && !self.service.node.router().has_planted(duet_router::Planted::UndoneRunsSucceed)
+                    {
+                        check_present(named, present)?;
+                    }
+                    return Ok(OutboxPage::default());
+                };
                 dismissible(&write)?;
                 write.check_refused()?;
                 return self.dismiss(&[write], request).await;
