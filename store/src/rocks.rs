@@ -155,7 +155,9 @@ impl RocksStore {
         create_dir(path).map_err(|e| io_error("cannot create the data directory", path, &e))?;
         log_ends::mark(&path.join("db"))
             .map_err(|e| io_error("cannot mark the end of the log files in", path, &e))?;
-        let blocks = BlockCache::new(options).map_err(|e| io_error("cannot start a thread for", path, &e))?;
+        let row_cache = Arc::new(RowCache::new(options.cache_bytes / 4 * 3));
+        let blocks =
+            BlockCache::new(options, &row_cache).map_err(|e| io_error("cannot start a thread for", path, &e))?;
         let db = open_db(&path.join("db"), path, &blocks.cache, options)?;
         check_tables(&db, &path.join("db"))?;
         sync_dir(path).map_err(|e| io_error("cannot sync the data directory", path, &e))?;
@@ -172,7 +174,7 @@ impl RocksStore {
         Ok(RocksStore {
             db: Arc::new(db),
             path: path.to_owned(),
-            row_cache: Arc::new(RowCache::new(options.cache_bytes / 4 * 3)),
+            row_cache,
             _blocks: blocks,
             cold: Arc::default(),
             sparse: Arc::default(),

@@ -171,6 +171,11 @@ impl RowCache {
         self.rows.fits(key.len() + value.len()).then(|| Row::new(key, value, since))
     }
 
+    /// Removes all rows.
+    pub(crate) fn clear(&self) {
+        self.rows.clear();
+    }
+
     /// Returns the size of the cache, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.rows.bytes()

@@ -2,7 +2,10 @@
 
 use std::{
     io,
-    sync::mpsc::{self, RecvTimeoutError},
+    sync::{
+        Arc,
+        mpsc::{self, RecvTimeoutError},
+    },
     thread,
     time::Duration,
 };
@@ -10,6 +13,7 @@ use std::{
 use rocksdb::Cache;
 
 use super::RocksOptions;
+use crate::row_cache::RowCache;
 
 /// The time without a new block after which the cache gives borrowed memory back.
 const IDLE: Duration = Duration::from_secs(60);
@@ -21,14 +25,14 @@ pub(super) struct BlockCache {
 }
 
 impl BlockCache {
-    pub(super) fn new(options: &RocksOptions) -> io::Result<BlockCache> {
+    pub(super) fn new(options: &RocksOptions, rows: &Arc<RowCache>) -> io::Result<BlockCache> {
         let own = (options.cache_bytes / 4).max(1 << 20);
         let (_alive, ended) = mpsc::channel();
         if options.borrowed_bytes == 0 {
             return Ok(BlockCache { cache: Cache::new_hyper_clock_cache(own, 0), _alive });
         }
 
-        let mut loan = Loan::new(own, options.borrowed_bytes);
+        let mut loan = Loan::new(own, options.borrowed_bytes, rows.clone());
         let cache = loan.cache.clone();
         thread::Builder::new().name("cache".into()).spawn(move || {
             while ended.recv_timeout(IDLE) == Err(RecvTimeoutError::Timeout) {
@@ -41,6 +45,7 @@ impl BlockCache {
 
 struct Loan {
     cache: Cache,
+    rows: Arc<RowCache>,
     own: usize,
     borrowed: usize,
     /// The size of the cache at the last look.
@@ -48,14 +53,15 @@ struct Loan {
 }
 
 impl Loan {
-    fn new(own: usize, borrowed: usize) -> Loan {
+    fn new(own: usize, borrowed: usize, rows: Arc<RowCache>) -> Loan {
         // The other kind of cache drops blocks only to make room for new ones.
-        Loan { cache: Cache::new_lru_cache(own + borrowed), own, borrowed, used: 0 }
+        Loan { cache: Cache::new_lru_cache(own + borrowed), rows, own, borrowed, used: 0 }
     }
 
     fn return_if_idle(&mut self) {
         if self.cache.get_usage() == self.used && self.used > self.own {
-            // The allocator could not release the pages around the blocks that stay, so all of them go.
+            // The allocator could not release the pages around the blocks and rows that stay, so all of them go.
+            self.rows.clear();
             self.cache.set_capacity(0);
             self.cache.set_capacity(self.own + self.borrowed);
         }
@@ -72,7 +78,9 @@ mod tests {
 
     #[test]
     fn borrowed_memory_stays_while_blocks_arrive() {
-        let mut loan = Loan::new(2 << 20, 64 << 20);
+        let rows = Arc::new(RowCache::new(1 << 20));
+        rows.side().set(b"key", Some(b"value"));
+        let mut loan = Loan::new(2 << 20, 64 << 20, rows.clone());
         let folder = tempfile::tempdir().unwrap();
         let mut options = Options::default();
         options.create_if_missing(true);
@@ -88,7 +96,8 @@ mod tests {
         };
         assert!(megabytes_after(0..4000) >= 3);
         assert!(megabytes_after(4000..8000) >= 7);
-        assert_eq!(megabytes_after(0..0), 0);
+        assert!(rows.bytes() > 0);
+        assert_eq!((megabytes_after(0..0), rows.bytes()), (0, 0));
         assert!(megabytes_after(0..8000) >= 7);
     }
 }

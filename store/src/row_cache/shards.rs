@@ -98,6 +98,11 @@ impl Shards {
         }
     }
 
+    /// Removes all rows.
+    pub(super) fn clear(&self) {
+        self.shards.iter().for_each(|shard| shard.write().rows.clear());
+    }
+
     /// Brings the rows of some slots into the processor's cache.
     ///
     /// A lookup waits for memory four times in a row. In a short loop, the processor waits for several lookups at once. An
