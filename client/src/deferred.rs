@@ -311,7 +311,7 @@ impl Namespace {
         match self.handle.outbox(ticket.node, ticket.node, request).await {
             Err(error) if error.class() == crate::Class::Retry || error.code() == "node_not_found" => {
                 match self.ask_replicas(ticket.node, request).await {
-                    Some(Ok(page)) if !page.writes.is_empty() => Ok(page),
+                    Some(Ok(page)) if !page.writes.is_empty() || page.summary.was_dismissed.is_some() => Ok(page),
                     Some(Err(error)) if sites::is_site(ticket.node) => Err(error),
                     Some(Ok(_)) if sites::is_site(ticket.node) => {
                         let why = format!("{ticket} is not listed as refused; only its site knows more about it");
@@ -371,7 +371,7 @@ impl Namespace {
     }
 
     /// Runs a refused write as an ordinary one of this client, and dismisses it. It replaces the present values, and its TTLs begin now.
-    /// Its additions count once, also if it is run several times within 30 days.
+    /// If another client runs it at the same time, it counts once, and one of them gets no results.
     ///
     /// # Errors
     /// As [`Batch::run`]. `CompareFailed` if a condition of the write does not hold. `InvalidRequest` if the write still waits,
@@ -397,7 +397,7 @@ impl Namespace {
             let state = if writes.is_empty() { "has run, or was dismissed" } else { "still waits" };
             return Err(Error::InvalidRequest { why: format!("the write {ticket} {state}") }.into());
         };
-        // The write stays listed if this client fails before the dismissal, or if a snapshot of that moment is restored.
+        // Two eventual members may both run the write, if neither has heard of the other run.
         let (kept_ms, dismissal) = match summary.namespace {
             Some(id) => (limits::LONGEST_ADDITION_ID_MS, OutboxRequest::DismissAsRun(ticket.number, id)),
             None => (limits::ADDITION_ID_MS, OutboxRequest::Dismiss(ticket.number)),
@@ -413,7 +413,7 @@ impl Namespace {
 
         let options = RequestOptions {
             compares_locally: refused.intent.conditions.is_empty() && !conditions.is_empty(),
-            runs_again: ticket.number,
+            runs_again: summary.namespace.map(|_| ticket.into()),
             namespace_id: summary.namespace,
             ..RequestOptions::default()
         };
@@ -429,7 +429,7 @@ impl Namespace {
             Ok(_) => Ok(result),
             Err(error @ ClientError::Cluster(Error::Compacted { .. })) => Err(explain(error)),
             Err(error) => {
-                let why = format!("if {ticket} is still listed, run it again; its additions count once: {error}");
+                let why = format!("if {ticket} is still listed, run it again, which counts once: {error}");
                 Err(Error::OutcomeUnknown { why }.into())
             }
         }

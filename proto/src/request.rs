@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Admin, Epoch, Error, Freshness, Hlc, NamespaceId, NamespaceName, NodeId,
     bounded::list,
-    deferred::{Defer, OutboxRequest},
+    deferred::{Defer, OutboxRequest, Ticket},
     op::{MANY, Op},
     tagged::tagged,
 };
@@ -65,9 +65,9 @@ tagged! {
         optional 17 => hides_ended_by_ms: u64,
         /// Whether a node may answer a request for the elements of a value with their number, as [`Outcome::Listed`](crate::Outcome::Listed).
         optional 18 => counts_items: bool,
-        /// The number of the refused write that this one runs again. A site lets its centre run it, in both modes, and
+        /// The refused write that this one runs again, from feature level 6 on. A site lets its centre run it, in both modes, and
         /// `namespace_id` is then the id at the centre.
-        optional 19 => runs_again: u64,
+        optional 19 => runs_again: Option<Box<Ticket>>,
         /// Whether a site will send no further write of the series whose mark it asks for.
         optional 20 => is_series_closed: bool,
     }

@@ -188,8 +188,6 @@ pub enum Planted {
     SitesListRestoredWrites,
     /// Continues the series of a site after a restore, so that its mark passes the writes which that restore has undone.
     SeriesSpanRestores,
-    /// Tells the centre only of a dismissal when a client of the site has run a refused write again.
-    SitesHideTheirRuns,
     /// Takes the second run of an eventual write for a new write of the outbox.
     SitesQueueRunsAgain,
     /// Dismisses a write as run although a restore has undone that run.
@@ -200,8 +198,8 @@ pub enum Planted {
     RestoresKeepPutsHidden,
     /// Takes a write for dismissed if a restore has undone both its second run and its refusal.
     UndoneRunsSucceed,
-    /// Lets a site run a refused write again before the centre has told its dismissals.
-    SitesRunDismissedWrites,
+    /// Runs a refused write again without a look at the copy of its refusal, and leaves that copy.
+    RunsLeaveTheirRefusals,
     /// Shows a watcher the elements that a replay brings only to let them end.
     WatchersSeeEndedValues,
     /// Answers the fresh write of a site before its kept row is synced.

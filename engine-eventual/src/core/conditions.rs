@@ -53,6 +53,11 @@ impl Writer<'_, '_> {
     fn holds(&mut self, Condition { range, test }: &Condition) -> Result<bool, Fault> {
         let key = range.only_key().ok_or_else(unsupported)?;
         Ok(match test {
+            // Only the router names such a key, and no scan shows it.
+            Test::State(expect) if duet_proto::row::is_bookkeeping(key) => is_expected(
+                *expect,
+                duet_typed::Rows::get(&self.step.rows(), key)?.filter(|it| it.live().is_some()).as_ref(),
+            ),
             Test::State(expect) => is_expected(*expect, self.stored(range)?.as_ref()),
             Test::Value(comparison, other) => self
                 .stored(range)?

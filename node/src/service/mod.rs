@@ -132,6 +132,11 @@ impl<'a> Service<'a> {
         let run = || self.run(request, route, deadline);
         let mut result = match data.op.watch() {
             Some(watch) => Box::pin(client.while_readable(&data.namespace, &watch.range, run())).await?,
+            None if let Some(ticket) = data.options.runs_again.as_deref() => {
+                let (name, of) = (&data.namespace, ticket.node);
+                let call = OutboxCall { service: self, client, name, of, route, deadline };
+                Box::pin(call.run_again(ticket.number, request, data)).await
+            }
             None if route == Route::Local && self.may_defer(data) => {
                 Box::pin(self.local().run_or_defer(client, request, deadline)).await
             }

@@ -3,7 +3,7 @@
 use duet_front::Route;
 use duet_gate::ClientContext;
 use duet_proto::{
-    Action, Error, KeyRange, Level, NamespaceName, NodeId, Op, Query, Request, Response, Role, Who,
+    Action, DataRequest, Error, KeyRange, Level, NamespaceName, NodeId, Op, Query, Request, Response, Role, Who,
     audit::AuditEvent,
     deferred::{DeferredWrite, OutboxPage, OutboxRequest, Refusal, check_present},
 };
@@ -32,9 +32,6 @@ impl OutboxCall<'_> {
             client.see(name)?;
         }
         let visible = |write: &DeferredWrite| if rules { Ok(()) } else { check_visible(client, name, write) };
-        let dismissible = |write: &DeferredWrite| {
-            visible(write).and_then(|()| if rules { Ok(()) } else { client.check(name, &write.intent.to_op()) })
-        };
 
         let (from, to) = match request {
             OutboxRequest::List { .. } | OutboxRequest::Owners => {
@@ -58,8 +55,7 @@ impl OutboxCall<'_> {
                     }
                     return Ok(OutboxPage::default());
                 };
-                dismissible(&write)?;
-                write.check_refused()?;
+                self.check_dismissible(&write)?;
                 return self.dismiss(&[write], request).await;
             }
             OutboxRequest::DismissRange { from, to } => (from, to),
@@ -68,7 +64,7 @@ impl OutboxCall<'_> {
         // One page at a time. Each series of writes that the client may dismiss needs one request.
         let mut page = self.ask(OutboxRequest::List { from, limit: u32::MAX, only_refused: true }).await?;
         let writes = std::mem::take(&mut page.writes);
-        let is_chosen = |write: &DeferredWrite| write.ticket.number <= to && dismissible(write).is_ok();
+        let is_chosen = |write: &DeferredWrite| write.ticket.number <= to && self.check_dismissible(write).is_ok();
         for series in writes.split(|write| !is_chosen(write)) {
             let Some((first, last)) = series.first().zip(series.last()) else { continue };
             let request = OutboxRequest::DismissRange { from: first.ticket.number, to: last.ticket.number };
@@ -78,10 +74,65 @@ impl OutboxCall<'_> {
         Ok(page)
     }
 
-    /// Dismisses a series of writes. The entry in the audit log comes first, so that no write vanishes without one.
+    /// Runs the request that runs a refused write again. That also dismisses it.
+    pub(super) async fn run_again(
+        self,
+        number: u64,
+        request: &Request,
+        data: &DataRequest,
+    ) -> Result<Response, Error> {
+        let OutboxCall { service, client, route, deadline, .. } = self;
+        let run = async {
+            match route == Route::Local && service.may_defer(data) {
+                true => service.local().run_or_defer(client, request, deadline).await,
+                false => service.run(request, route, deadline).await,
+            }
+        };
+        if matches!(client.requester().who, Who::Node(_)) {
+            return run.await;
+        }
+
+        let found = OutboxCall { route: self.route_to_list(), ..self }.ask(OutboxRequest::Find(number)).await?;
+        let (named, present) = (data.options.namespace_id, found.summary.namespace);
+        named.zip(present).map_or(Ok(()), |(named, present)| check_present(named, present))?;
+        let gone = || Error::InvalidRequest { why: "the write has run, or was dismissed".into() };
+        self.check_dismissible(found.writes.first().ok_or_else(gone)?)?;
+        self.audited("run deferred again", &found.writes, run).await
+    }
+
+    /// Returns the way to the node of the tickets, or else to a member with their copies.
+    fn route_to_list(&self) -> Route {
+        let node = self.service.node;
+        let me = node.config().node;
+        let view = node.router().view();
+        let members = view.namespace(self.name).map_or(&[][..], |entry| &entry.record.members);
+        let is_reached = |other: &&NodeId| **other == me || node.endpoint().peers().hears(**other);
+        let own = members.iter().filter(|member| **member == me);
+        let first = [&self.of].into_iter().chain(own).chain(members).find(is_reached);
+        first.filter(|first| **first != me).map_or(Route::Local, |other| Route::Node(*other))
+    }
+
+    /// Checks that a write is refused, and that the client may see and make it.
+    fn check_dismissible(&self, write: &DeferredWrite) -> Result<(), Error> {
+        let OutboxCall { client, name, .. } = *self;
+        if !client.requester().rules_cluster() {
+            check_visible(client, name, write)?;
+            client.check(name, &write.intent.to_op())?;
+        }
+        write.check_refused()
+    }
+
     async fn dismiss(&self, writes: &[DeferredWrite], request: OutboxRequest) -> Result<OutboxPage, Error> {
-        let action =
-            if let OutboxRequest::DismissAsRun(..) = request { "run deferred again" } else { "dismiss deferred" };
+        self.audited("dismiss deferred", writes, self.ask(request)).await
+    }
+
+    /// Takes a series of writes off the list. The entry in the audit log comes first, so that no write vanishes without one.
+    async fn audited<T>(
+        &self,
+        action: &str,
+        writes: &[DeferredWrite],
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         let detail = match writes {
             [first, .., last] => format!("{} writes, {} to {}", writes.len(), first.ticket, last.ticket),
             _ => writes.iter().map(|write| write.ticket.to_string()).collect(),
@@ -91,12 +142,12 @@ impl OutboxCall<'_> {
         let event = AuditEvent { detail: Some(detail), ..event };
         router.audit(event.clone(), self.deadline.at).await?;
 
-        let dismissed = self.ask(request).await;
-        if let Err(error) = &dismissed {
-            // The client gets the error of the dismissal in any case.
+        let result = work.await;
+        if let Err(error) = &result {
+            // The client gets the error of the work in any case.
             router.audit(AuditEvent { outcome: error.code().into(), ..event }, self.deadline.at).await.ok();
         }
-        dismissed
+        result
     }
 
     async fn ask(&self, request: OutboxRequest) -> Result<OutboxPage, Error> {

@@ -40,6 +40,9 @@ pub(crate) async fn call(serving: &Serving, request: &DataRequest, deadline: Ins
     {
         return Box::pin(super::sites::replay(serving, request, replay, deadline)).await;
     }
+    if let Some(ticket) = &request.options.runs_again {
+        return Box::pin(super::sites::run_again(serving, request, **ticket, deadline)).await;
+    }
     if request.options.with_deferred {
         return Box::pin(outbox::read(serving, request, deadline)).await;
     }

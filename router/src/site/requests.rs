@@ -177,11 +177,10 @@ impl Call<'_> {
         let noted = noted.map_err(fault)?.flatten();
         let is_eventual = self.held.cursor.mode() == Mode::Eventual;
 
-        let mut runs_again = request.options.runs_again > 0;
-        planted_bug!(serving.cluster, SitesQueueRunsAgain, runs_again = false);
-        if runs_again {
-            let checked = timeout_at(deadline, outbox::check_listed(serving, copy, &request.options));
-            checked.await.map_err(|_| copy.without_link())??;
+        let mut runs_again = request.options.runs_again.as_ref();
+        planted_bug!(serving.cluster, SitesQueueRunsAgain, runs_again = None);
+        if let Some(ticket) = runs_again {
+            outbox::check_listed(serving, copy, request.options.namespace_id.unwrap_or_default(), ticket.number)?;
         }
 
         let was_sent = noted.is_some();
@@ -218,7 +217,7 @@ impl Call<'_> {
         let result = match (as_strong.filter(|result| !(is_eventual && is_late(result))), client) {
             (Some(result), _) => result,
             // As a new write of the outbox, it would be listed beside its first run after a further restore.
-            (None, _) if runs_again => {
+            (None, _) if runs_again.is_some() => {
                 let result = self.relay(None).await;
                 if result.is_ok() {
                     let _ = timeout_at(deadline, copy.refresh()).await;
@@ -281,6 +280,7 @@ impl Call<'_> {
             counts_items,
             compares_locally,
             traceparent: traceparent.clone(),
+            runs_again: self.request.options.runs_again.clone(),
             ..RequestOptions::default()
         };
         request

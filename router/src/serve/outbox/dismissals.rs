@@ -1,4 +1,4 @@
-//! A site learns which of its refusals an operator has dismissed at the centre. Otherwise a second operator would run them again.
+//! A site learns which of its refusals an operator has dismissed at the centre, or has run again.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -27,8 +27,8 @@ const INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(super) struct Questions {
     wanted: Notify,
-    /// The end of the last one, and its result.
-    last: watch::Sender<Option<(Instant, Result<(), Error>)>>,
+    /// The end of the last one.
+    ended: watch::Sender<Option<Instant>>,
 }
 
 impl Outbox {
@@ -36,25 +36,23 @@ impl Outbox {
     pub(super) async fn follow_dismissals(&self, cluster: &Cluster) {
         while cluster.config.uplink.is_some() {
             let _ = timeout(INTERVAL, self.questions.wanted.notified()).await;
-            if let Some(copy) = cluster.copy(&self.rows.name) {
-                let result = self.ask_for_dismissals(cluster, &copy).await;
-                self.questions.last.send_replace(Some((Instant::now(), result)));
+            if let Some(copy) = cluster.copy(&self.rows.name)
+                && let Err(error) = self.ask_for_dismissals(cluster, &copy).await
+            {
+                tracing::debug!(namespace = %copy.name, %error, "the centre has not told its dismissals");
             }
+            self.questions.ended.send_replace(Some(Instant::now()));
         }
     }
 
-    /// At a site, waits until the list lacks what the centre has dismissed.
-    pub(super) async fn await_dismissals(&self, cluster: &Cluster) -> Result<(), Error> {
-        let Some(copy) = cluster.copy(&self.rows.name).filter(|_| self.totals().refused > 0) else { return Ok(()) };
-        if !copy.uplink.is_up() {
-            return Err(copy.without_link());
-        }
-        let mut last = self.questions.last.subscribe();
-        if !matches!(*last.borrow(), Some((at, Ok(()))) if at.elapsed() < CURRENT) {
+    /// At a site with a link and a refusal, waits until the list lacks what the centre has dismissed.
+    pub(super) async fn await_dismissals(&self, cluster: &Cluster) {
+        let mut ended = self.questions.ended.subscribe();
+        let is_linked = cluster.copy(&self.rows.name).is_some_and(|copy| copy.uplink.is_up());
+        if is_linked && self.totals().refused > 0 && ended.borrow().is_none_or(|at| at.elapsed() >= CURRENT) {
             self.questions.wanted.notify_waiters();
-            let _ = last.changed().await;
+            let _ = ended.changed().await;
         }
-        last.borrow().as_ref().map_or(Ok(()), |(_, result)| result.clone())
     }
 
     pub(super) async fn ask_for_dismissals(&self, cluster: &Cluster, copy: &SiteCopy) -> Result<(), Error> {

@@ -33,7 +33,7 @@ mod watches;
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use duet_proto::{
-    Error, Level, Mode, NamespaceId, NamespaceName, NodeId, Problem, ProblemKind, RequestOptions, WriteId,
+    Error, Level, Mode, NamespaceId, NamespaceName, NodeId, Problem, ProblemKind, WriteId,
     deferred::{Mark, MarkId, OutboxStatus, check_present},
     readable::{counted, span},
     sites::Series,
@@ -287,14 +287,11 @@ pub(crate) fn check_history(serving: &Serving, name: &NamespaceName) {
 }
 
 /// Refuses the second run of a write that a site no longer lists. A restore may just have brought its first run back.
-pub(crate) async fn check_listed(serving: &Serving, copy: &SiteCopy, options: &RequestOptions) -> Result<(), Error> {
+pub(crate) fn check_listed(serving: &Serving, copy: &SiteCopy, named: NamespaceId, number: u64) -> Result<(), Error> {
     let cluster = &*serving.cluster;
-    let (name, number) = (&copy.name, options.runs_again);
+    let name = &copy.name;
     let outbox = serving.outboxes.open(name);
-    if !cluster.has_planted(Planted::SitesRunDismissedWrites) {
-        outbox.await_dismissals(cluster).await?;
-    }
-    check_present(options.namespace_id.unwrap_or_default(), copy.origin()?)?;
+    check_present(named, copy.origin()?)?;
     if outbox.is_in_doubt(cluster) {
         return Err(engines::changing(name, "this site is looking for the writes that its centre has lost"));
     }

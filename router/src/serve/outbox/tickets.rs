@@ -10,11 +10,11 @@ use duet_proto::{
     Error, KeyRange, NamespaceId, NamespaceName, NodeId,
     deferred::{
         DeferredWrite, DetailedPage, Handling, OutboxPage, OutboxRequest, PageSummary, Replay, ReplayedWrite, Ticket,
-        check_present, refusal_keys,
+        check_present, refusal_key, refusal_keys,
     },
     frame, planted_bug,
     portion::{PAGE_BYTES, Portion},
-    sites::{DISMISSED_AS_RUN, is_site},
+    sites::{DISMISSED_AS_RUN, Series, is_site},
 };
 use duet_store::{Batch, StoreError, View};
 use duet_typed::{Rows as _, Stored};
@@ -28,7 +28,10 @@ use super::{
 use crate::{
     catalog::NamespaceRecord,
     cluster::{Cluster, engines},
-    serve::Serving,
+    serve::{
+        Serving,
+        sites::{is_stub, was_run_again},
+    },
 };
 
 /// The writes in one page of a list.
@@ -224,14 +227,23 @@ impl Tickets {
             return Ok(OutboxPage::of(vec![copy]));
         }
 
-        let mut was_dismissed = None;
-        if let Some(outbox) = &self.outbox {
-            // A write that has run at once gets a ticket only if a restore undoes it.
-            was_dismissed = match outbox.rows.departure(store, number)? {
-                Some(departure) => Some(!departure.has_run),
-                None => outbox.rows.was_issued(store, number)?.then_some(false),
-            };
-        }
+        let was_dismissed = match (&self.outbox, &self.record) {
+            (Some(outbox), _) => {
+                let was_issued = outbox.rows.was_issued(store, number)?;
+                match outbox.rows.departure(store, number)? {
+                    Some(departure) if departure.has_run => Some(false),
+                    // Before feature level 6, a second run ends with a plain dismissal. The write of a site that has run at
+                    // once gets a ticket only if a restore undoes it.
+                    Some(_) => (was_issued || Series::of(number) > Series::default()).then_some(true),
+                    None => was_issued.then_some(false),
+                }
+            }
+            (None, Some(record)) => {
+                let stub = Stored::new(store, record.id).get(&refusal_key(ticket))?;
+                stub.and_then(|stub| was_run_again(stub.live()?)).map(|has_run| !has_run)
+            }
+            (None, None) => None,
+        };
         Ok(summary(PageSummary { was_dismissed, ..PageSummary::default() }))
     }
 
@@ -278,9 +290,8 @@ impl Tickets {
         let keeps = was_run_again && cluster.copy(name).is_some();
         if let Some(record) = &self.record {
             check_run(record)?;
-            let mut tells_run = keeps || was_run_again && is_site(self.node);
-            planted_bug!(cluster, SitesHideTheirRuns, tells_run &= !keeps);
-            let stub = tells_run.then_some(DISMISSED_AS_RUN);
+            // An eventual member may not have heard of the run yet.
+            let stub = (keeps || was_run_again && is_site(self.node)).then_some(DISMISSED_AS_RUN);
             let copies = writes.iter().map(|write| (write.ticket.number, stub.clone())).collect();
             let addressed = ran_in.map_or_else(|| addressed(cluster, record), Ok)?;
             send_copies(cluster, name, record, addressed, self.node, copies).await?;
@@ -321,7 +332,7 @@ fn copies(records: duet_typed::RowIter<'_>) -> impl Iterator<Item = Listed> {
         Ok((value.len() as u64, write.ok_or_else(|| StoreError::corrupt("the copy of a refusal cannot be read"))?))
     };
     records.filter_map(move |found| match found {
-        Ok((_, record)) => record.live().filter(|copy| !crate::serve::sites::is_stub(copy)).map(decode),
+        Ok((_, record)) => record.live().filter(|copy| !is_stub(copy)).map(decode),
         Err(fault) => Some(Err(fault.into())),
     })
 }

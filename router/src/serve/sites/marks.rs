@@ -93,9 +93,7 @@ pub(crate) async fn dismissals(
         let mut dismissed = Vec::new();
         for row in Stored::new(&*view, id).range(&range)? {
             let (key, record) = row?;
-            if let Some([_, has_run]) = record.live().map(|copy| &copy[..]) {
-                dismissed.extend(number_of(&key).map(|number| (number, *has_run > 0)));
-            }
+            dismissed.extend(number_of(&key).zip(record.live().and_then(was_run_again)));
             if dismissed.len() == DISMISSALS.get() {
                 break;
             }
@@ -113,6 +111,17 @@ fn number_of(key: &[u8]) -> Option<u64> {
 /// the write was run again.
 pub(crate) fn is_stub(copy: &[u8]) -> bool {
     (1..=2).contains(&copy.len())
+}
+
+/// Returns whether the write of a dismissed refusal was run again, or `None` if it is not dismissed.
+pub(crate) fn was_run_again(copy: &Bytes) -> Option<bool> {
+    if let [_, has_run] = copy[..] { Some(has_run > 0) } else { None }
+}
+
+/// Returns the stub that replaces a copy. No later dismissal hides a run.
+pub(super) fn dismissed(copy: &Bytes, has_run: bool) -> Option<Bytes> {
+    let has_run = has_run || was_run_again(copy) == Some(true);
+    reason(copy).map(|(refusal, _)| frame::encode(&(refusal, has_run)))
 }
 
 fn reason(copy: &Bytes) -> Option<(Refusal, Cause)> {
@@ -139,8 +148,7 @@ pub(super) fn fit_copies(rows: &dyn Rows, replay: &mut Replay) -> Result<(), Fau
         let Handling::Copy(new) = write.handling else { continue };
         let key = refusal_key(Ticket { node: site, number: write.number });
         let old = rows.get(&key)?.and_then(|record| record.live().cloned());
-        let dismissed =
-            |has_run| old.as_ref().and_then(reason).map(|(refusal, _)| frame::encode(&(refusal, has_run)));
+        let dismissed = |has_run| dismissed(old.as_ref()?, has_run);
         let copy = match new {
             None => dismissed(false),
             Some(new) if new == DISMISSED_AS_RUN => dismissed(true),

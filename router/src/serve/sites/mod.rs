@@ -6,11 +6,13 @@
 //! | `replays` | the writes of a site's outbox, in either mode |
 //! | `eventual` | the same in an eventual epoch, which has no log to decide them |
 //! | `marks` | the marks and refusals of a site |
+//! | `runs_again` | the second run of a refused write, also of a node |
 
 mod eventual;
 mod marks;
 mod pages;
 mod replays;
+mod runs_again;
 
 use std::sync::Arc;
 
@@ -20,9 +22,10 @@ use tokio::time::Instant;
 
 pub(crate) use self::{
     eventual::Running,
-    marks::{dismissals, is_stub},
+    marks::{dismissals, is_stub, was_run_again},
     pages::{check, fetch},
     replays::replay,
+    runs_again::run_again,
 };
 use super::{Serving, dispatch, store_wait::StoreWait};
 use crate::{catalog::NamespaceRecord, cluster::engines::changing};

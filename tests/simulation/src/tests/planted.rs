@@ -109,13 +109,13 @@ planted! {
     a_second_run_that_a_restore_loses: site_restores, Router::SitesForgetWritesRunAgain, ["neither booked nor listed"];
     a_refusal_that_a_restore_has_booked: site_restores, Router::SitesListRestoredWrites, ["booked and listed"];
     a_mark_that_passes_a_replaced_write: site_disasters, Router::SeriesSpanRestores, ["a later write"];
-    a_run_that_counts_as_a_dismissal: site_restores, Router::SitesHideTheirRuns, ["neither booked nor listed"];
     a_run_that_counts_as_a_new_write: site_restores, Router::SitesQueueRunsAgain, ["booked and listed"];
     a_restore_between_a_run_and_its_dismissal: site_restores, Router::DismissalsSpanRestores, ["neither booked nor listed"];
     a_snapshot_amid_a_repetition: site_marks, Router::ClosedSeriesGetLatestMark, ["that its snapshot has"];
     a_put_that_a_snapshot_hides: site_marks, Router::RestoresKeepPutsHidden, ["a restore has left"];
     an_undone_run_that_succeeds: site_restores, Router::UndoneRunsSucceed, ["a second run succeeds"];
-    a_dismissed_write_that_a_site_runs: site_disasters, Router::SitesRunDismissedWrites, ["has run a write that the office"];
+    a_dismissed_write_that_a_site_runs: site_disasters, Router::RunsLeaveTheirRefusals, ["has run a write that the office", "not in the books once"];
+    a_snapshot_amid_a_second_run: site_restores, Router::RunsLeaveTheirRefusals, ["booked and listed"];
     an_expired_cart_that_returns: site_marks, Router::WatchersSeeEndedValues, ["has ended before"];
     a_ttl_that_counts_a_downtime: site_marks, Router::TtlsCountByLaggingTime, ["has ended early"];
     a_cart_that_ends_between_second_runs: site_disasters, Router::SecondRunsEndRenewedValues, ["of a renewed cart"];

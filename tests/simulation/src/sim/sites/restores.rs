@@ -1,8 +1,7 @@
 //! A shop sells, while an operator saves, restores, and runs the listed sales again, in any order.
 
-use std::{collections::BTreeSet, pin::pin};
+use std::pin::pin;
 
-use bytes::Bytes;
 use duet_client::{DeferredWrite, Fate, Freshness, Namespace};
 use duet_proto::portion::Shrunk;
 use futures::poll;
@@ -45,12 +44,12 @@ enum Side {
 
 /// An order that is seldom drawn. Snapshot 0 lacks the sales, 1 has their first runs, and 2 their second runs.
 #[rustfmt::skip]
-const RARE: [Step; 17] = {
+const RARE: [Step; 19] = {
     use Step::{Check, CutLink, Restore, RunAll, Save, Stall};
     [
         Check, Save, Restore(0), RunAll(Side::Shop), Save,
         Restore(0), Check, CutLink, Restore(2), Check, Restore(0), Check, Restore(1), Check,
-        Restore(0), Stall(Side::Shop, 9, Some(0)), Stall(Side::Office, 9, Some(3)),
+        Restore(0), Stall(Side::Shop, 9, Some(0)), Stall(Side::Office, 9, Some(3)), Stall(Side::Office, 9, None), Restore(3),
     ]
 };
 
@@ -83,7 +82,6 @@ pub fn run_site_restores(seed: u64, planted: Option<Bug>) -> Result<(), Finding>
             rng: ChaCha8Rng::seed_from_u64(seed),
             saved: vec![Saved::take(&office.run.client).await?],
             sales: Vec::new(),
-            stalled: BTreeSet::new(),
             reviews: 0,
         };
         operator.sell().await;
@@ -119,8 +117,6 @@ struct Operator<'a> {
     saved: Vec<Saved>,
     /// The acknowledged sales, each with its namespace and its own counter.
     sales: Vec<(&'static str, String)>,
-    /// The counters whose second runs have stalled. A snapshot of that time has such a run, and still lists its write.
-    stalled: BTreeSet<Bytes>,
     reviews: usize,
 }
 
@@ -190,7 +186,6 @@ impl Operator<'_> {
         let listed = until(async || namespace.deferred().only_refused().all().await.map_err(text)).await?;
         let Some(write) = listed.choose(&mut self.rng) else { return Ok(()) };
         let key = write.intent.to_op().keys().next().cloned().unwrap_or_default();
-        self.stalled.insert(key.clone());
         let counter = self.namespace(Side::Office, name)?.freshness(Freshness::Quorum).counter(key);
         let is_booked = async || Ok::<_, String>(until(async || counter.get().await.map_err(text)).await?.is_some());
         let mut run = pin!(namespace.run_again(write));
@@ -239,11 +234,7 @@ impl Operator<'_> {
                     let listings = lists.iter().filter(|list| list.iter().any(has_it)).count();
                     check(count <= 1, &format!("{key} of {name} is booked {count} times"))?;
                     check(count == 1 || listings == 2, &format!("{key} of {name} is neither booked nor listed"))?;
-                    let may_be_both = self.stalled.contains(key.as_bytes());
-                    check(
-                        count == 0 || listings == 0 || may_be_both,
-                        &format!("{key} of {name} is booked and listed"),
-                    )?;
+                    check(count == 0 || listings == 0, &format!("{key} of {name} is booked and listed"))?;
                 }
                 Ok(())
             })
