@@ -200,6 +200,8 @@ pub enum Planted {
     UndoneRunsSucceed,
     /// Runs a refused write again without a look at the copy of its refusal, and leaves that copy.
     RunsLeaveTheirRefusals,
+    /// Lets a site say whose refusal it runs again.
+    SitesNameTheirTickets,
     /// Shows a watcher the elements that a replay brings only to let them end.
     WatchersSeeEndedValues,
     /// Answers the fresh write of a site before its kept row is synced.

@@ -5,9 +5,10 @@
 
 use duet_proto::{
     Action, ActionResult, Condition, Element, Error, Expect, KeyRange, Op, Outcome, Record, StampWindow, Test, parts,
+    row,
 };
 use duet_store::StoreError;
-use duet_typed::Fault;
+use duet_typed::{Fault, Rows};
 
 use super::{
     batch::{self, live, unsupported},
@@ -54,10 +55,9 @@ impl Writer<'_, '_> {
         let key = range.only_key().ok_or_else(unsupported)?;
         Ok(match test {
             // Only the router names such a key, and no scan shows it.
-            Test::State(expect) if duet_proto::row::is_bookkeeping(key) => is_expected(
-                *expect,
-                duet_typed::Rows::get(&self.step.rows(), key)?.filter(|it| it.live().is_some()).as_ref(),
-            ),
+            Test::State(expect) if row::is_bookkeeping(key) => {
+                is_expected(*expect, self.step.rows().get(key)?.filter(|it| it.live().is_some()).as_ref())
+            }
             Test::State(expect) => is_expected(*expect, self.stored(range)?.as_ref()),
             Test::Value(comparison, other) => self
                 .stored(range)?

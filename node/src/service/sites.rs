@@ -80,7 +80,11 @@ impl SiteCall<'_> {
         let mut data = data.clone();
         data.options.defer = Defer::Never;
         data.options.with_deferred = false;
-        data.options.runs_again.iter_mut().for_each(|ticket| ticket.node = sites::id_of(self.site));
+        if let Some(ticket) = &mut data.options.runs_again
+            && !self.service.node.router().has_planted(duet_router::Planted::SitesNameTheirTickets)
+        {
+            ticket.node = sites::id_of(self.site);
+        }
         let with_owner = key_owner::add(self.client.requester(), &data)?;
         let permit = self.enter(&data.namespace, &data.op).await?;
 

@@ -4,16 +4,16 @@ use std::{net::IpAddr, sync::Arc};
 
 use bytes::Bytes;
 use duet_proto::{
-    Action, Admin, Condition, DataRequest, Epoch, Error, Expect, KeyRange, Lifetime, NamespaceName, NodeId, Op,
-    Query, Request, RequestOptions, Response, Test,
+    Action, Admin, Check, Condition, DataRequest, Element, Epoch, Error, Expect, KeyRange, Lifetime, NamespaceName,
+    NodeId, Op, Query, Request, RequestOptions, Response, Test,
     deferred::{Era, Handling, Intent, Mark, MarkId, Replay, ReplayedWrite, Seen, Terms},
     sites::{self, Fetch, Series, SiteRequest},
     wire,
 };
 use duet_transport::{Connection, Connector};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::sleep};
 
-use super::{Office, contents};
+use super::{Office, Shop, contents, scripts::NOTICE};
 use crate::sim::{Bug, Finding, Plan, placement::check, simulate, text, until, world::address};
 
 /// Runs one seed.
@@ -90,9 +90,28 @@ pub fn run_stolen_site(seed: u64, planted: Option<Bug>) -> Result<(), Finding> {
             check(found == [("shop-2/cart".into(), "own".into())], &format!("after a theft, the carts are {found:?}"))
         })
         .await?;
+        run_a_foreign_refusal(&office, &other, &mut thief).await?;
         other.machine.crash()?;
         office.run.finish().await
     })
+}
+
+/// A second run takes its ticket off the list, so the thief names that of the other shop.
+async fn run_a_foreign_refusal(office: &Office, other: &Shop, thief: &mut Thief) -> Result<(), String> {
+    other.machine.set_link(false);
+    let in_stock = [(Element::counter("tart"), Check::AtLeast(1))];
+    let sale = other.namespace("stock")?.batch().when_elements(in_stock, |then| then.add("tart", -1), |other| other);
+    drop(sale.run_or_defer().await.map_err(text)?);
+    other.machine.set_link(true);
+    let listed = async || office.stock.deferred().all().await.map_err(text)?.pop().ok_or("no refusal".to_owned());
+    let ticket = until(listed).await?.ticket;
+
+    let mut run = DataRequest::new(office.stock.name().clone(), Op::Batch { actions: vec![put("forged")] });
+    run.options.runs_again = Some(ticket.into());
+    let answer = thief.ask(&Request::Data(run)).await?;
+    check(matches!(answer, Response::Data(_)), &format!("a write of a site gets {answer:?}"))?;
+    sleep(NOTICE).await;
+    listed().await.map(drop).map_err(|_| "after a theft, the refusal of another site is gone".into())
 }
 
 struct Thief {
