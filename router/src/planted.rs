@@ -202,6 +202,8 @@ pub enum Planted {
     RunsLeaveTheirRefusals,
     /// Lets a site say whose refusal it runs again.
     SitesNameTheirTickets,
+    /// Deletes the stub of a second run while the node still lists its write.
+    StubsGoFirst,
     /// Shows a watcher the elements that a replay brings only to let them end.
     WatchersSeeEndedValues,
     /// Answers the fresh write of a site before its kept row is synced.

@@ -123,7 +123,8 @@ impl OutboxCall<'_> {
     }
 
     async fn dismiss(&self, writes: &[DeferredWrite], request: OutboxRequest) -> Result<OutboxPage, Error> {
-        self.audited("dismiss deferred", writes, self.ask(request)).await
+        let is_run = matches!(request, OutboxRequest::DismissAsRun(..));
+        self.audited(if is_run { "book deferred" } else { "dismiss deferred" }, writes, self.ask(request)).await
     }
 
     /// Takes a series of writes off the list. The entry in the audit log comes first, so that no write vanishes without one.

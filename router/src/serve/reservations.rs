@@ -19,7 +19,7 @@ use duet_proto::{
     Action, ActionResult, Amount, Consistency, DataRequest, Element, Error, KeyRange, Kind, NamespaceId,
     NamespaceName, Op, Outcome, Quota, QuotaLimit, TypedAction,
     deferred::{Handling, Refusal, Replay, ReplayedWrite},
-    parts, planted_bug,
+    parts, planted_bug, row,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
@@ -417,6 +417,8 @@ fn of_actions(mut actions: &[Action], old: &mut Old<'_>) -> Growth {
                 actions = parts.after;
                 old.either(parts.then, parts.otherwise)
             }
+            // The marks and refusals of outboxes count for no quota.
+            Action::Put { key, .. } if row::is_bookkeeping(key) => Growth::default(),
             Action::Put { key, value, .. } | Action::Update { key, value: Some(value), .. } => {
                 of_key(key, Some(value), old)
             }

@@ -173,7 +173,7 @@ async fn fate(namespace: &Namespace, ticket: Ticket, patience: Duration, printer
 }
 
 fn not_listed(namespace: &Namespace, ticket: Ticket, fate: Option<&str>) -> Failure {
-    let why = fate.map_or("its node does not know this ticket".into(), |fate| format!("it was {fate}"));
+    let why = fate.map_or("its node does not know whether it has run".into(), |fate| format!("it was {fate}"));
     Failure::not_found(format!("namespace {} lists no write {ticket}; {why}", namespace.name()))
 }
 

@@ -1,9 +1,13 @@
 //! The checks of a site's replay. The log trusts the replay of a node, so nothing in it may rest on the site's word.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use duet_proto::{
-    Action, Class, DataRequest, Error, NamespaceName, NodeId, Op, Request, Response,
-    deferred::{DetailedPage, Form, Handling, Intent, MarkId, OutboxPage, Refusal, Replay, ReplayedWrite, Ticket},
+    Action, Answer, Class, DataRequest, Error, NamespaceName, NodeId, Op, Outcome, Recorded, Request, Response,
+    deferred::{
+        DetailedPage, Form, Handling, Intent, Mark, MarkId, OutboxPage, Refusal, Replay, ReplayedWrite, Ticket,
+    },
     frame, idempotency, limits,
     sites::{self, Series},
 };
@@ -34,8 +38,27 @@ impl SiteCall<'_> {
         let mut checked = DataRequest { tokens: request.tokens.clone(), ..replay.into_request(name.clone(), id) };
         checked.options.is_series_closed = request.options.is_series_closed;
         let result = self.at_member(name, None, &Request::Data(checked)).await;
-        permit.into_iter().for_each(|permit| permit.end(result.as_ref().err()));
+        match (permit, &result) {
+            (Some(permit), Ok(Response::Data(Answer { outcome: Outcome::Value(found), .. })))
+                if !sent.copies_refusals() =>
+            {
+                permit.end_deferred();
+                if self.service.node.router().view().settings_of(id).recorded != Recorded::Off {
+                    self.record(name, sent, Mark::of(found.as_ref().map(|(_, value)| value))?);
+                }
+            }
+            (permit, _) => permit.into_iter().for_each(|permit| permit.end(result.as_ref().err())),
+        }
         result
+    }
+
+    /// Records the outcome of each write that a mark covers.
+    fn record(self, name: &NamespaceName, sent: &Replay, mark: Mark) {
+        let refused = BTreeMap::from_iter(mark.refused);
+        for write in sent.writes.iter().filter(|write| write.number <= mark.number) {
+            let outcome = refused.get(&write.number).copied().map_or("ok", Refusal::code);
+            self.client.record_replay(name, &write.intent.to_op(), outcome);
+        }
     }
 
     async fn take_turn(&self, name: &NamespaceName, replay: &Replay) -> Result<Turn<'_>, Error> {

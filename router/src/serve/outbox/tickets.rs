@@ -274,7 +274,8 @@ impl Tickets {
             || outbox.rows.departure(store, number)?.is_some_and(|departure| departure.is_undone_by(copy, record.id)))
     }
 
-    /// Deletes refused writes. Their copies go first: otherwise they would return to the list if this node were lost.
+    /// Deletes refused writes. Their copies go first: otherwise they would return to the list if this node were lost. But the stub
+    /// of a second run must stay as long as this node lists the write, which could otherwise run once more.
     async fn dismiss(
         &self,
         cluster: &Cluster,
@@ -282,31 +283,51 @@ impl Tickets {
         writes: Vec<DeferredWrite>,
         ran_in: Option<NamespaceId>,
     ) -> Result<(), Error> {
-        let was_run_again = ran_in.is_some();
-        let check_run =
-            |record: &NamespaceRecord| ran_in.map_or(Ok(()), |id| check_present(id, addressed(cluster, record)?));
+        // The centre keeps the stubs of a site. An eventual member may not have heard of the run yet.
+        let keeps_stub = ran_in.is_some() && (is_site(self.node) || cluster.copy(name).is_some());
+        let stub = keeps_stub.then_some(DISMISSED_AS_RUN);
+        let copies = writes.iter().map(|write| (write.ticket.number, stub.clone())).collect();
+        let delete_copies = async {
+            let Some(record) = &self.record else { return Ok(()) };
+            self.check_run(cluster, ran_in)?;
+            let addressed = ran_in.map_or_else(|| addressed(cluster, record), Ok)?;
+            send_copies(cluster, name, record, addressed, self.node, copies).await
+        };
+        let delete_entries = self.delete_entries(cluster, writes, ran_in, keeps_stub);
+
+        if ran_in.is_some() && !keeps_stub && !cluster.has_planted(crate::Planted::StubsGoFirst) {
+            delete_entries.await?;
+            return delete_copies.await;
+        }
+        delete_copies.await?;
+        delete_entries.await
+    }
+
+    /// Refuses the dismissal after a second run that a restore may have undone.
+    fn check_run(&self, cluster: &Cluster, ran_in: Option<NamespaceId>) -> Result<(), Error> {
+        ran_in.zip(self.record.as_ref()).map_or(Ok(()), |(id, record)| check_present(id, addressed(cluster, record)?))
+    }
+
+    /// Deletes refused writes from the outbox, durably. A site `keeps` those that have run again.
+    async fn delete_entries(
+        &self,
+        cluster: &Cluster,
+        writes: Vec<DeferredWrite>,
+        ran_in: Option<NamespaceId>,
+        keeps: bool,
+    ) -> Result<(), Error> {
+        let Some(outbox) = &self.outbox else { return Ok(()) };
         let fault = |error: StoreError| error.at(cluster.config.me);
         let store = &**cluster.strong.store();
-        let keeps = was_run_again && cluster.copy(name).is_some();
-        if let Some(record) = &self.record {
-            check_run(record)?;
-            // An eventual member may not have heard of the run yet.
-            let stub = (keeps || was_run_again && is_site(self.node)).then_some(DISMISSED_AS_RUN);
-            let copies = writes.iter().map(|write| (write.ticket.number, stub.clone())).collect();
-            let addressed = ran_in.map_or_else(|| addressed(cluster, record), Ok)?;
-            send_copies(cluster, name, record, addressed, self.node, copies).await?;
-        }
-
-        let Some(outbox) = &self.outbox else { return Ok(()) };
         let turn = outbox.turn.lock().await;
         // A site may have reviewed the next history meanwhile.
-        self.record.as_deref().map_or(Ok(()), check_run)?;
+        self.check_run(cluster, ran_in)?;
         let mut batch = Batch::new();
         let mut totals = outbox.totals();
         let namespace = self.record.as_ref().map(|record| record.id).unwrap_or_default();
         for write in writes {
             let number = write.ticket.number;
-            let departure = Departure::new(&write.intent, write.deferred_ms, namespace, was_run_again);
+            let departure = Departure::new(&write.intent, write.deferred_ms, namespace, ran_in.is_some());
             match outbox.rows.entry(store, number).map_err(fault)? {
                 Some(entry) => {
                     let kept_ms = keeps.then(|| cluster.clock.latest_ms());

@@ -57,6 +57,15 @@ fn a_site_joins_through_a_tunnel_works_offline_and_is_removed() -> Result<()> {
     shop.fails("duet node invite", "a site has only one node")?;
     ensure!(office.sites()?["shop-1"]["state"] == "connected");
 
+    // A full namespace still takes a write that needs no space. The office records the outcome of each one.
+    office.await_output("duet get carts shop-1/ada", "tea")?;
+    office.run("duet ns quota carts --keys 2; duet ns record carts writes")?;
+    shop.run("duet put carts shop-1/ada milk; duet put carts shop-1/bob tea")?;
+    let outcomes =
+        r#"find "$HOME" -name carts.jsonl -exec sed -n 's/.*"replay".*"outcome":"\([a-z_]*\).*/\1/p' {} +"#;
+    office.await_output(outcomes, "ok\nquota")?;
+    office.run("duet deferred carts --dismiss-all --yes")?;
+
     // It sells without the office, and through a power failure.
     office.kill();
     shop.await_link(false)?;

@@ -14,7 +14,7 @@ use duet_proto::{
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Bug, Finding,
+    Bug, Finding, World,
     deferred::{WAREHOUSE, drained},
     placement::{Run, check},
     replacements::Saved,
@@ -111,7 +111,7 @@ pub fn run_deferred_leftovers(seed: u64, planted: Option<Bug>) -> Result<(), Fin
         deleted.dismiss_deferred(orphan.ticket).await.map_err(text)?;
         expect_refused(&deleted, &[]).await?;
 
-        resolve(&shop).await?;
+        resolve(&mut run.world, &shop).await?;
         let switched = operator.namespace("switched").map_err(text)?;
         run_again_twice(&switched).await?;
         sleep(BEAT).await;
@@ -241,14 +241,31 @@ async fn change_namespaces(operator: &Client, saved: &Saved) -> Result<(), Strin
 }
 
 /// Runs the refused price again, and dismisses the refused sale.
-async fn resolve(stock: &Namespace) -> Result<(), String> {
+async fn resolve(world: &mut World, stock: &Namespace) -> Result<(), String> {
     let refused = drained(stock).await?;
     let [price, sale] = &refused[..] else { return Err(format!("after a restart, the list is {refused:?}")) };
 
     expect_typed(stock, &["cake"], Some(1)).await?;
 
-    stock.run_again(price).await.map_err(text)?;
+    // The warehouse loses its power while it dismisses the write.
+    world.set_sync(WAREHOUSE, Some(Duration::from_secs(1)));
+    let has_left = async {
+        while !matches!(stock.deferred_write(price.ticket).await, Ok(None)) {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! { biased; ran = stock.run_again(price) => drop(ran.map_err(text)?), () = has_left => {} }
+    world.crash(WAREHOUSE);
+    world.set_sync(WAREHOUSE, None);
+    world.boot(WAREHOUSE).await?;
     expect_value(stock, "price", "warehouse").await?;
+    until(async || stock.put("price", "newer").await.map_err(text)).await?;
+    until(async || match stock.deferred_write(price.ticket).await.map_err(text)? {
+        Some(_) => stock.run_again(price).await.map(drop).map_err(text),
+        None => Ok(()),
+    })
+    .await?;
+    expect_value(stock, "price", "newer").await.map_err(|why| format!("a put has run again twice: {why}"))?;
     expect_code("a write that runs again twice", stock.run_again(price).await, "invalid_request")?;
 
     expect_code("a sale that runs again without tea", stock.run_again(sale).await, "compare_failed")?;

@@ -116,6 +116,7 @@ planted! {
     an_undone_run_that_succeeds: site_restores, Router::UndoneRunsSucceed, ["a second run succeeds"];
     a_dismissed_write_that_a_site_runs: site_disasters, Router::RunsLeaveTheirRefusals, ["has run a write that the office", "not in the books once"];
     a_thief_who_runs_a_foreign_refusal: stolen_site, Router::SitesNameTheirTickets, ["another site is gone"];
+    a_dismissal_that_fails_half_way: deferred_leftovers, Router::StubsGoFirst, ["has run again twice"];
     a_snapshot_amid_a_second_run: site_restores, Router::RunsLeaveTheirRefusals, ["booked and listed"];
     an_expired_cart_that_returns: site_marks, Router::WatchersSeeEndedValues, ["has ended before"];
     a_ttl_that_counts_a_downtime: site_marks, Router::TtlsCountByLaggingTime, ["has ended early"];
