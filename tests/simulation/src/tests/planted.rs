@@ -110,7 +110,7 @@ planted! {
     a_refusal_that_a_restore_has_booked: site_restores, Router::SitesListRestoredWrites, ["booked and listed"];
     a_mark_that_passes_a_replaced_write: site_disasters, Router::SeriesSpanRestores, ["a later write"];
     a_run_that_counts_as_a_new_write: site_restores, Router::SitesQueueRunsAgain, ["booked and listed"];
-    a_restore_between_a_run_and_its_dismissal: site_restores, Router::DismissalsSpanRestores, ["neither booked nor listed"];
+    a_restore_between_a_run_and_its_dismissal: site_restores, Router::DismissalsSpanRestores, ["a second run succeeds"];
     a_snapshot_amid_a_repetition: site_marks, Router::ClosedSeriesGetLatestMark, ["that its snapshot has"];
     a_put_that_a_snapshot_hides: site_marks, Router::RestoresKeepPutsHidden, ["a restore has left"];
     an_undone_run_that_succeeds: site_restores, Router::UndoneRunsSucceed, ["a second run succeeds"];
