@@ -27,7 +27,7 @@ pub(crate) async fn run_again(
     barrier.options.freshness = Freshness::IfPossible;
     let read_copy = async || {
         let Moment { record, meta, view, .. } = Moment::after(serving, &barrier, deadline).await?;
-        let copy = Stored::new(&*view, record.id).get(&key).map_err(|fault| error_of(cluster, fault.into()))?;
+        let copy = Stored::new(&*view, record.id).get(&key).map_err(|fault| error_of(cluster, fault))?;
         Ok::<_, Error>((copy.filter(|copy| copy.live().is_some()), meta))
     };
     let decided = |copy: &Option<Record>, meta| {
